@@ -138,10 +138,10 @@ fn list(dir: &Path, cluster: &ClusterId, now: Timestamp) -> io::Result<Vec<(Time
     Ok(newest_first(cluster, names.collect::<io::Result<_>>()?, now))
 }
 
-/// When the newest backup was taken, if it is intact.
+/// When the newest backup was taken, if it is intact and this release can restore it.
 fn latest_intact(dir: &Path, cluster: &ClusterId, now: Timestamp) -> Option<Timestamp> {
     let (at, name) = list(dir, cluster, now).ok()?.into_iter().next()?;
-    backup::check(&backup::read(&dir.join(name)).ok()?).ok().map(|()| at)
+    backup::open(&backup::read(&dir.join(name)).ok()?).ok().map(|_| at)
 }
 
 fn write_and_check(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -39,13 +39,27 @@ const START_BYTES: u64 = 512;
 /// A backup is held in memory. One of a million instances is far smaller than this.
 pub const BACKUP_BYTES_MAX: u64 = 2 << 30;
 
+/// The level of 0.2.0, the first release with backups.
+const OLDEST_CLIENT_LEVEL: Level = Level(5);
+
 #[derive(Serialize, Deserialize)]
 pub struct Header {
     pub created_at: Timestamp,
     /// Version of the release that wrote the backup.
     pub version: String,
-    /// Level of the state.
-    pub level: Level,
+    /// The clients of 0.2.0 and 0.3.0 discard a download in which this is above their own level, so it is at most
+    /// [`OLDEST_CLIENT_LEVEL`]. Those releases still refuse to restore a newer state, because its snapshot has a level, too.
+    level: Level,
+    /// Missing in the backups of 0.2.0 and 0.3.0, which have the level of the state in `level`.
+    #[serde(default)]
+    state_level: Option<Level>,
+}
+
+impl Header {
+    pub fn new(created_at: Timestamp, version: String, state_level: Level) -> Self {
+        let level = state_level.min(OLDEST_CLIENT_LEVEL);
+        Self { created_at, version, level, state_level: Some(state_level) }
+    }
 }
 
 /// The message continues a sentence whose subject is the file.
@@ -127,8 +141,23 @@ fn other_format(bytes: &[u8]) -> FormatError {
     known.map_or(FormatError::NotABackup, |(.., command)| FormatError::Packed(command))
 }
 
-/// Verifies length and checksum. Returns the header and the snapshot.
+/// Verifies length and checksum, and that this release can restore the backup. Returns the header and the snapshot.
 pub fn open(bytes: &[u8]) -> Result<(Header, &[u8]), FormatError> {
+    let (header, snapshot) = parse(bytes)?;
+    let level = header.state_level.unwrap_or(header.level);
+    if level > Level::LATEST {
+        let version = header.version.escape_debug();
+        return Err(FormatError::TooNew(format!("{version} wrote it at level {level}")));
+    }
+    Ok((header, snapshot))
+}
+
+/// Verifies length and checksum. Accepts any level, since a client must be able to save the backups of newer masters.
+pub fn check(bytes: &[u8]) -> Result<(), FormatError> {
+    parse(bytes).map(drop)
+}
+
+fn parse(bytes: &[u8]) -> Result<(Header, &[u8]), FormatError> {
     let damaged = |why: &str| FormatError::Damaged(why.to_owned());
     let (actual, expected) = (bytes.len() as u64, declared_length(bytes)?);
     if actual < expected {
@@ -146,17 +175,7 @@ pub fn open(bytes: &[u8]) -> Result<(Header, &[u8]), FormatError> {
         let (header, snapshot) = rest.split_at_checked(u32::from_le_bytes(*size) as usize)?;
         Some((codec::decode::<Header>("backup header", header).ok()?, snapshot))
     };
-    let (header, snapshot) = split().ok_or_else(|| damaged("its header is invalid"))?;
-    if header.level > Level::LATEST {
-        let Header { version, level, .. } = header;
-        return Err(FormatError::TooNew(format!("{} wrote it at level {level}", version.escape_debug())));
-    }
-    Ok((header, snapshot))
-}
-
-/// Verifies length and checksum without decoding the state.
-pub fn check(bytes: &[u8]) -> Result<(), FormatError> {
-    open(bytes).map(drop)
+    split().ok_or_else(|| damaged("its header is invalid"))
 }
 
 /// Reads the bytes of a backup; `-` is the standard input. Of any other file, it reads only the start.
@@ -205,4 +224,39 @@ fn is_replaceable(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     fs::File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
     Ok(MAGIC.starts_with(&start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEWER: Level = Level(Level::LATEST.0 + 1);
+
+    fn a_header(level: Level) -> Header {
+        Header::new(Timestamp::from_millis(1), "9.0.0".to_owned(), level)
+    }
+
+    #[test]
+    fn accepts_newer_backup_for_saving_but_not_for_restoring() {
+        let without_state_level = Header { level: NEWER, state_level: None, ..a_header(NEWER) };
+        for header in [a_header(NEWER), without_state_level] {
+            let bytes = encode(&header, |_| Ok(())).unwrap();
+            assert_eq!(check(&bytes), Ok(()));
+            let too_new = FormatError::TooNew(format!("9.0.0 wrote it at level {NEWER}"));
+            assert_eq!(open(&bytes).err(), Some(too_new));
+        }
+    }
+
+    #[test]
+    fn header_has_level_that_earlier_clients_accept() {
+        /// The header of 0.2.0 and 0.3.0.
+        #[derive(Deserialize)]
+        struct EarlierHeader {
+            level: Level,
+        }
+        for (level, expected) in [(Level(2), Level(2)), (Level::V0_3, Level(5)), (Level::LATEST, Level(5))] {
+            let header: EarlierHeader = codec::decode("header", &codec::encode(&a_header(level))).unwrap();
+            assert_eq!(header.level, expected);
+        }
+    }
 }

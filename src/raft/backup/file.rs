@@ -21,7 +21,7 @@ pub struct Backup {
 /// # Errors
 /// If the state is too large.
 pub fn encode(state: &ClusterState, now: Timestamp) -> io::Result<Vec<u8>> {
-    let header = Header { created_at: now, version: Release::own().version, level: state.level() };
+    let header = Header::new(now, Release::own().version, state.level());
     // A restored cluster has other members and log ids.
     backup_file::encode(&header, |bytes| {
         snapshots::write_to(bytes, &SnapshotMetaRecord::default(), state).map(drop)
@@ -37,5 +37,26 @@ impl Backup {
 
     pub fn load(path: &Path) -> Result<Self, FileError> {
         Self::decode(&read(path)?).map_err(|problem| FileError::Format { path: path.to_owned(), problem })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use platformd_core::domain::Level;
+    use platformd_core::state::{Command, LogEntry, apply};
+
+    /// 0.2.0 and 0.3.0 do not find the level of a newer state in the header, so only the snapshot stops their restore.
+    #[test]
+    fn refuses_newer_snapshot_whatever_the_header_says() {
+        let (mut state, at) = (ClusterState::default(), Timestamp::from_millis(1));
+        let commands = vec![Command::RaiseLevel { level: Level(Level::LATEST.0 + 1) }];
+        apply(&mut state, 1, &LogEntry { at, commands });
+        let header = Header::new(at, "9.0.0".to_owned(), Level::INITIAL);
+        let bytes = backup_file::encode(&header, |bytes| {
+            snapshots::write_to(bytes, &SnapshotMetaRecord::default(), &state).map(drop)
+        });
+        let error = Backup::decode(&bytes.unwrap()).unwrap_err();
+        assert!(error.to_string().contains("needs a newer release"), "{error}");
     }
 }

@@ -8,6 +8,6 @@ mod restore;
 mod survivor;
 
 pub use file::{Backup, encode};
-pub use platformd_base::backup_file::{BACKUP_BYTES_MAX, FileError, FormatError, check, read, write};
+pub use platformd_base::backup_file::{BACKUP_BYTES_MAX, FileError, FormatError, check, open, read, write};
 pub use restore::{RestoreError, Restored, restore};
 pub use survivor::{Contents, Survivor};
