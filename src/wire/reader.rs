@@ -4,7 +4,7 @@
 //! returns `None`, as for a missing or `null` field. Error codes are those of the Play framework.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
@@ -28,6 +28,23 @@ const SYNONYMS: [(&str, &str); 5] = [
 ];
 /// Longest path in a warning.
 const WARNING_PATH_CHARS_MAX: usize = 120;
+/// Longest reason in a warning. It may quote the input.
+const WARNING_REASON_CHARS_MAX: usize = 120;
+
+/// Readable messages for the error codes of this module.
+const ERROR_MESSAGES: [(&str, &str); 11] = [
+    ("error.path.missing", "is missing"),
+    ("error.expected.jsstring", "expected a string"),
+    ("error.expected.jsnumber", "expected a number"),
+    ("error.expected.int", "expected a whole number"),
+    ("error.expected.jsboolean", "expected true or false"),
+    ("error.expected.jsobject", "expected an object"),
+    ("error.expected.jsarray", "expected a list"),
+    ("error.minLength", "must not be empty"),
+    ("error.min", "is too small"),
+    ("error.max", "is too large"),
+    ("error.unknown.enum.literal", "is not one of the possible values"),
+];
 
 /// Errors and warnings about one document.
 #[derive(Debug, Default)]
@@ -41,6 +58,8 @@ struct Lists {
     json: Vec<Violation>,
     semantic: Vec<Violation>,
     warnings: Vec<String>,
+    /// Paths of the fields that [`Fields::ignore_if_invalid`] has ignored.
+    ignored: BTreeSet<String>,
     #[cfg(test)]
     known_paths: Vec<String>,
 }
@@ -110,6 +129,32 @@ impl Problems {
         }
     }
 
+    /// Replaces the exceeded limits, the wrong types and the violated rules, and returns the previous ones.
+    fn replace_errors(&self, [limits, json, semantic]: [Vec<Violation>; 3]) -> [Vec<Violation>; 3] {
+        let lists = &mut *self.0.borrow_mut();
+        [
+            std::mem::replace(&mut lists.limits, limits),
+            std::mem::replace(&mut lists.json, json),
+            std::mem::replace(&mut lists.semantic, semantic),
+        ]
+    }
+
+    /// Warns about a field that is ignored because of `error`.
+    fn warn_invalid(&self, path: String, error: &Violation) {
+        let lists = &mut *self.0.borrow_mut();
+        if lists.warnings.len() < WARNINGS_MAX {
+            let shown: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
+            let reason: String = readable_message(error).chars().take(WARNING_REASON_CHARS_MAX).collect();
+            lists.warnings.push(format!("invalid field '{shown}' is ignored: {reason}"));
+        }
+        lists.ignored.insert(path);
+    }
+
+    /// Whether the field at `path` was ignored because its value is invalid.
+    pub(super) fn is_ignored(&self, path: &str) -> bool {
+        self.0.borrow().ignored.contains(path)
+    }
+
     /// Adds the problems of a part of the document that was decoded separately, and returns its `value` unless it has
     /// errors. These count as violated rules, so they do not hide those of the rest.
     pub(super) fn absorb<T>(&self, part: Self, value: Option<T>) -> Option<T> {
@@ -161,6 +206,12 @@ impl Problems {
         self.0.borrow_mut().semantic.clear();
         self.into_result(Some(())).map(|((), warnings)| warnings)
     }
+}
+
+/// The message, with text in place of an error code.
+pub(super) fn readable_message(violation: &Violation) -> &str {
+    let meaning = ERROR_MESSAGES.iter().find(|(code, _)| *code == violation.message);
+    meaning.map_or(violation.message.as_str(), |(_, meaning)| meaning)
 }
 
 fn push_violation(list: &mut Vec<Violation>, path: &str, message: impl Into<String>) {
@@ -234,6 +285,24 @@ impl<'v, 'p> Fields<'v, 'p> {
     /// Ignores fields without a warning.
     pub(super) fn skip(&mut self, names: &[&'static str]) {
         self.known.extend_from_slice(names);
+    }
+
+    /// Reads the field `name` with `read`. If that reports an error, the field is ignored with a warning instead.
+    ///
+    /// Use this for every field that is added to an object which ignores unknown fields. Earlier releases have accepted
+    /// any value under that name, so a definition that has one must keep working.
+    pub(super) fn ignore_if_invalid<T>(
+        &mut self,
+        name: &'static str,
+        read: impl FnOnce(&mut Self, &'static str) -> Option<T>,
+    ) -> Option<T> {
+        let other_errors = self.problems.replace_errors(Default::default());
+        let value = read(self, name);
+        let errors = self.problems.replace_errors(other_errors);
+        // Of the two errors for a wrong choice, the last one lists the choices.
+        let Some(error) = errors.iter().flatten().next_back() else { return value };
+        self.problems.warn_invalid(self.path_of(name), error);
+        None
     }
 
     /// Reports a missing field.

@@ -108,7 +108,8 @@ pub(in super::super) fn read_app(
     warn_about_ignored_user(&fields, &spec);
     spec.networks = settings.networks;
     volumes::apply_writer_defaults(&mut fields, &mut spec);
-    spec.completion = fields.choice("completion", &COMPLETIONS);
+    spec.completion =
+        fields.ignore_if_invalid("completion", |fields, name| fields.choice(name, &COMPLETIONS));
     spec.backup = volumes::read_backup(&mut fields);
     spec.port_definitions = settings.port_definitions;
     spec.require_ports = settings.require_ports;
@@ -317,7 +318,8 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         let share = inner.integer("share", 1, 99);
         let share = inner.required("share", share);
         let duration = seconds(&mut inner, "seconds");
-        let min_requests = inner.integer("minRequests", 1, INT_MAX);
+        let min_requests =
+            inner.ignore_if_invalid("minRequests", |inner, name| inner.integer(name, 1, INT_MAX));
         inner.finish();
         Some(Canary { share: share?, duration, min_requests })
     });

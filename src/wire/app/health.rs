@@ -43,6 +43,7 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
     let needs_index = protocol != HealthProtocol::Command && fixed_port.is_none();
     let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
     let (command, argv) = read_command(&mut inner).unwrap_or_default();
+    let headers = inner.ignore_if_invalid("headers", |inner, _| read_headers(inner, protocol));
     let check = HealthCheck {
         path: inner.text("path"),
         port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
@@ -51,7 +52,7 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
         argv,
         ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
         ipv6: read_ipv6(&mut inner),
-        headers: read_headers(&mut inner, protocol),
+        headers: headers.unwrap_or_default(),
         ..read_timing(&mut inner, protocol)
     };
     inner.finish();
@@ -81,17 +82,22 @@ pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> Heal
 /// The shell command, or else the words of a command that runs without a shell.
 fn read_command(fields: &mut Fields) -> Option<(Option<String>, Vec<String>)> {
     let mut inner = fields.object("command")?;
-    let (value, argv) = (inner.non_empty_text("value"), inner.texts("argv").unwrap_or_default());
+    let value = inner.non_empty_text("value");
+    let argv = inner.ignore_if_invalid("argv", |inner, name| {
+        let argv = inner.texts(name)?;
+        if value.is_some() && !argv.is_empty() {
+            inner.violation(name, "must not be set together with 'value'");
+        }
+        Some(argv)
+    });
+    let argv = argv.unwrap_or_default();
     let value = if argv.is_empty() { inner.required("value", value) } else { value };
-    if value.is_some() && !argv.is_empty() {
-        inner.violation("argv", "must not be set together with 'value'");
-    }
     inner.finish();
     Some((value, argv))
 }
 
-fn read_headers(fields: &mut Fields, protocol: HealthProtocol) -> BTreeMap<String, String> {
-    let headers = fields.text_map("headers").unwrap_or_default();
+fn read_headers(fields: &mut Fields, protocol: HealthProtocol) -> Option<BTreeMap<String, String>> {
+    let headers = fields.text_map("headers")?;
     if !headers.is_empty() && !protocol.is_http() {
         fields.violation("headers", "only HTTP and HTTPS checks send headers; remove the field");
     } else if headers.len() > HEADERS_MAX {
@@ -117,7 +123,7 @@ fn read_headers(fields: &mut Fields, protocol: HealthProtocol) -> BTreeMap<Strin
         };
         fields.violation("headers", format!("{name:?} {problem}"));
     }
-    headers
+    Some(headers)
 }
 
 fn read_ipv6(fields: &mut Fields) -> bool {

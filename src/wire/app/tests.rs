@@ -11,6 +11,7 @@ use platformd_core::domain::{
     AppId, AppVersion, DeploymentId, Network, RunSpec, SpecVersion, Timestamp, Violation, validate,
 };
 
+mod added_fields;
 mod bad_input;
 mod generated;
 mod golden;

@@ -28,12 +28,14 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     }
     let secret = inner.non_empty_text("secret");
     let kv = inner.non_empty_text("kv").map(|key| FileKey { key, index: None });
-    let file_mode = read_file_mode(&mut inner, secret.is_some());
-    let project = inner.non_empty_text("project");
-    let unpack = inner.flag("unpack").unwrap_or_default();
-    if unpack && (secret.is_none() || file_mode.is_some()) {
-        inner.violation("unpack", "is only for a secret without fileMode");
-    }
+    let file_mode = inner.ignore_if_invalid("fileMode", |inner, _| read_file_mode(inner, secret.is_some()));
+    let unpack = inner.ignore_if_invalid("unpack", |inner, name| {
+        let unpack = inner.flag(name)?;
+        if unpack && (secret.is_none() || file_mode.is_some()) {
+            inner.violation(name, "is only for a secret without fileMode");
+        }
+        Some(unpack)
+    });
     let is_persistent = inner.value("persistent").is_some();
     let persistent = inner.object("persistent").and_then(read_size);
     let host_path = inner.non_empty_text("hostPath");
@@ -41,9 +43,14 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     let sources = [secret.is_some(), kv.is_some(), is_persistent, host_path.is_some()];
     if sources.into_iter().filter(|is_given| *is_given).count() > 1 {
         problems.violation(inner.path(), "must have only one of hostPath, persistent, secret and kv");
-    } else if project.is_some() && sources.contains(&true) {
-        inner.violation("project", "must not be set together with hostPath, persistent, secret or kv");
     }
+    let project = inner.ignore_if_invalid("project", |inner, name| {
+        let directory = inner.non_empty_text(name)?;
+        if sources.contains(&true) {
+            inner.violation(name, "must not be set together with hostPath, persistent, secret or kv");
+        }
+        Some(directory)
+    });
     if is_persistent && read_only == Some(true) {
         inner.violation("mode", "must be RW for a persistent volume");
     }
@@ -69,7 +76,7 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         secret,
         kv,
         file_mode,
-        unpack,
+        unpack: unpack.unwrap_or_default(),
         project,
     })
 }
@@ -198,10 +205,13 @@ pub(super) fn write(volume: &Volume) -> Value {
 }
 
 pub(super) fn read_backup(fields: &mut Fields) -> Option<BackupOptions> {
-    let mut inner = fields.object("backup")?;
-    let (enabled, before) = (inner.flag("enabled"), inner.non_empty_text("before"));
-    let pause = inner.integer("pauseSeconds", 0, BACKUP_PAUSE_SECONDS_MAX);
-    inner.finish_strictly();
+    let mut inner = fields.ignore_if_invalid("backup", Fields::object)?;
+    // One by one, so that a mistake in one option does not switch off the others.
+    let enabled = inner.ignore_if_invalid("enabled", Fields::flag);
+    let before = inner.ignore_if_invalid("before", Fields::non_empty_text);
+    let pause = inner
+        .ignore_if_invalid("pauseSeconds", |inner, name| inner.integer(name, 0, BACKUP_PAUSE_SECONDS_MAX));
+    inner.finish();
     let pause = pause.map(|seconds| std::time::Duration::from_secs(seconds.into()));
     Some(BackupOptions { enabled, before, pause })
 }

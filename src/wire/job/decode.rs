@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::super::app::definition::INT_MAX;
 use super::super::decode::AppError;
-use super::super::reader::{Fields, Problems};
+use super::super::reader::{Fields, Problems, readable_message};
 use super::run;
 use platformd_core::domain::schedule::{EXPRESSION_BYTES_MAX, normalize_cron};
 use platformd_core::domain::validate::{SPEC_BYTES_MAX, too_large};
@@ -18,21 +18,6 @@ use platformd_core::state::JobContent;
 
 const STARTING_DEADLINE_DEFAULT: u32 = 900;
 const ID_EXPECTED: &str = "expected lower case letters, digits and inner hyphens, in parts joined by dots";
-
-/// Readable messages for the error codes of [`super::super::reader`].
-const ERROR_MESSAGES: [(&str, &str); 11] = [
-    ("error.path.missing", "is missing"),
-    ("error.expected.jsstring", "expected a string"),
-    ("error.expected.jsnumber", "expected a number"),
-    ("error.expected.int", "expected a whole number"),
-    ("error.expected.jsboolean", "expected true or false"),
-    ("error.expected.jsobject", "expected an object"),
-    ("error.expected.jsarray", "expected a list"),
-    ("error.minLength", "must not be empty"),
-    ("error.min", "is too small"),
-    ("error.max", "is too large"),
-    ("error.unknown.enum.literal", "is not one of the possible values"),
-];
 
 pub struct DecodedJob {
     pub id: JobId,
@@ -68,8 +53,7 @@ pub fn decode_schedule(
 fn not_valid(error: AppError) -> AppError {
     let (AppError::InvalidJson(violations) | AppError::NotValid(violations)) = error;
     let explain = |violation: Violation| {
-        let meaning = ERROR_MESSAGES.iter().find(|(code, _)| *code == violation.message);
-        let message = meaning.map_or(violation.message.clone(), |(_, meaning)| (*meaning).to_owned());
+        let message = readable_message(&violation).to_owned();
         Violation { message, ..violation }
     };
     AppError::NotValid(violations.into_iter().map(explain).collect())

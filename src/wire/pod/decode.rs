@@ -8,7 +8,7 @@ use super::super::app::Decoded;
 use super::super::app::definition::{
     FACTOR_MAX, INT_MAX, parse_version, read_id, read_kill_selection, read_options, read_unreachable,
 };
-use super::super::app::{inputs, network, roles};
+use super::super::app::{inputs, network, roles, volumes};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Item, Problems};
 use super::container;
@@ -147,7 +147,8 @@ fn read_volume(item: &Item, problems: &Problems) -> Option<PodVolume> {
     let name = inner.short_text("name");
     let name = inner.required("name", name);
     let (host, secret) = (inner.short_text("host"), inner.short_text("secret"));
-    let file_mode = crate::app::volumes::read_file_mode(&mut inner, secret.is_some());
+    let file_mode =
+        inner.ignore_if_invalid("fileMode", |inner, _| volumes::read_file_mode(inner, secret.is_some()));
     inner.unsupported("persistent", "persistent volumes of pods");
     inner.finish();
     let source = match (host, secret) {

@@ -182,3 +182,18 @@ fn warns_about_executor_resources_beyond_the_default() {
     assert_eq!(warnings(json!({"cpus": 0.1, "mem": 32.0, "disk": 10})), 0);
     assert_eq!(warnings(json!({"cpus": 0.2})), 1);
 }
+
+#[test]
+fn ignores_invalid_values_of_fields_that_earlier_releases_did_not_know() {
+    let mut pod = json!({
+        "id": "/pod",
+        "containers": [{"name": "a", "exec": {"command": {"shell": "serve"}}, "resources": {"cpus": 0.1, "mem": 32}}],
+        "volumes": [{"name": "tmp"}],
+        "scheduling": {"upgrade": {"canary": {"share": 10}}},
+    });
+    let expected = decode_pod(&pod).unwrap().spec;
+    pod["volumes"][0]["fileMode"] = json!(600);
+    pod["scheduling"]["upgrade"]["canary"]["minRequests"] = json!("many");
+    let decoded = decode_pod(&pod).unwrap();
+    assert_eq!((decoded.spec, decoded.warnings.len()), (expected, 2));
+}

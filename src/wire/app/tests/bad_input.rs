@@ -448,21 +448,3 @@ fn rejects_bodies_that_are_not_json_objects() {
         Err(AppError::InvalidJson(vec![Violation::new("/", "error.expected.jsobject")]))
     );
 }
-
-#[test]
-fn refuses_headers_that_a_check_cannot_send() {
-    let with = |protocol: &str, headers: Value| {
-        accept(&json!({"cmd": "x", "healthChecks": [{"protocol": protocol, "headers": headers}]}))
-    };
-    assert_eq!(with("HTTP", json!({"Host": "a"})).unwrap().health_checks[0].headers["Host"], "a");
-    assert!(with("TCP", json!({"Host": "a"})).is_err());
-    for headers in [
-        json!({"a b": "1"}),
-        json!({"A": "1\r\nB: 2"}),
-        json!({"Content-Length": "1"}),
-        json!({"Host": ""}),
-        json!({"Host": "a", "host": "b"}),
-    ] {
-        assert!(with("HTTP", headers.clone()).is_err(), "{headers}");
-    }
-}
