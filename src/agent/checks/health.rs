@@ -14,7 +14,7 @@ use crate::core::health_evaluation::ProbeResult;
 use crate::driver::{CheckExit, DriverError, TaskDriver, TaskHandle};
 use crate::volume_holds::VolumeHolds;
 use platformd_core::domain::evidence::RESPONSE_BYTES_MAX;
-use platformd_core::domain::{HealthProtocol, LaunchCheck, TaskId};
+use platformd_core::domain::{HealthCheck, HealthProtocol, LaunchCheck, TaskId};
 
 /// Concurrent probes of one agent, as in Marathon.
 pub(crate) const PROBES_MAX: usize = 256;
@@ -29,6 +29,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Lower limit for the timeout of a check.
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest `Host` in the cause of a failure. Source: the longest name in DNS.
+const HOST_CHARS_MAX: usize = 253;
 
 /// One health check of one task.
 pub(crate) struct HealthProbe {
@@ -150,7 +152,8 @@ impl HealthProbe {
             Ok(response) if response.status.is_informational() && self.launch.check.ignore_http_1xx => None,
             Ok(response) if is_healthy(response.status) => Some(Ok(())),
             Ok(response) => {
-                Some(Err(Failure { cause: response.status.to_string(), response: Some(response.body) }))
+                let cause = describe_status(&self.launch.check, response.status);
+                Some(Err(Failure { cause, response: Some(response.body) }))
             }
             Err(cause) => Some(Err(cause.into())),
         }
@@ -182,4 +185,15 @@ impl HealthProbe {
 
 fn is_healthy(status: StatusCode) -> bool {
     (200..400).contains(&status.as_u16())
+}
+
+/// Names the `Host` of the request, since a server may answer the same path differently for each.
+fn describe_status(check: &HealthCheck, status: StatusCode) -> String {
+    let host = match check.host_header() {
+        Some(host) => format!("{host:.HOST_CHARS_MAX$}"),
+        // Without the port, so that all instances of an app fail with the same cause.
+        None if status.is_client_error() => "the address".to_owned(),
+        None => return status.to_string(),
+    };
+    format!("{status} (sent {host} as Host; set another in the check's 'headers')")
 }

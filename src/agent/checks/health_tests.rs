@@ -137,7 +137,22 @@ async fn treats_http_2xx_and_3xx_as_healthy() {
     let failure = first_failure(HealthProtocol::Http, "HTTP/1.1 500 Internal Server Error\r\n\r\n").await;
     assert_eq!(failure.as_deref(), Some("500 Internal Server Error"));
     let failure = first_failure(HealthProtocol::Http, "HTTP/1.1 404 Not Found\r\n\r\n").await;
-    assert_eq!(failure.as_deref(), Some("404 Not Found"));
+    assert_eq!(
+        failure.as_deref(),
+        Some("404 Not Found (sent the address as Host; set another in the check's 'headers')")
+    );
+}
+
+#[tokio::test]
+async fn names_host_of_failed_request() {
+    let (port, _) = serve("HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
+    let headers = [("host".to_owned(), "shop.example".to_owned())].into();
+    let check = HealthCheck { headers, timeout: TIMEOUT, ..a_check(HealthProtocol::Http) };
+    let probe = next_result(&mut start(check, Some(port), FakeMachine::new().driver())).await;
+    assert_eq!(
+        probe.failure.as_deref(),
+        Some("503 Service Unavailable (sent shop.example as Host; set another in the check's 'headers')")
+    );
 }
 
 #[tokio::test]

@@ -53,6 +53,17 @@ impl HealthCheck {
         }
     }
 
+    /// The value of `Host` in `headers`.
+    pub fn host_header(&self) -> Option<&str> {
+        let (_, value) = self.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
+        Some(value)
+    }
+
+    /// Whether this is an HTTP check whose `headers` do not set `Host`.
+    pub fn has_default_host(&self) -> bool {
+        self.protocol.is_http() && self.host_header().is_none()
+    }
+
     pub(super) fn runs_without_shell(&self) -> bool {
         self.protocol == HealthProtocol::Command && self.command.is_none()
     }

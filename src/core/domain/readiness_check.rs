@@ -46,6 +46,13 @@ impl RunSpec {
         self.ports().filter(|port| port.name == Some(name)).find_map(|port| Some(port.host_port?.index))
     }
 
+    /// The host name that the readiness check sends as `Host`. `None` if it sends the address.
+    pub fn readiness_host(&self) -> Option<String> {
+        let name = self.readiness_checks.first()?.port_name.as_str();
+        let port = self.ports().find(|port| port.name == Some(name) && port.host_port.is_some())?;
+        self.checked_host(port.index)
+    }
+
     /// The container port of the readiness check, if its mapping has no host port.
     pub fn unpublished_readiness_port(&self) -> Option<u16> {
         let name = self.readiness_checks.first()?.port_name.as_str();

@@ -88,7 +88,7 @@ pub struct RunSpec {
     /// The containers of a pod. See [`RunSpec::of_pod`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodSpec>,
-    /// Whether HTTP checks send the host name of their port. Set for new configurations from level 6 on.
+    /// Whether HTTP checks send the host name of their port. Otherwise they send the address. From level 6 on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_name_host: bool,
     /// By service port. Omits assigned ports in the default range, and those outside of it that the definition names.

@@ -21,13 +21,17 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
     };
     let task = row.task.as_ref().filter(is_late)?;
     let host = &task.hostname;
+    let is_readiness_failing = task.status.readiness.as_ref().is_some_and(|result| !result.is_ready);
+    let host_name = spec.readiness_host().filter(|_| is_readiness_failing);
+    let sent =
+        host_name.map(|name| format!("; the readiness check sends {name} as Host")).unwrap_or_default();
     if let Some(address) = state.unready_address(row) {
         let index = state.first_tcp_port(spec)?.index;
         let port = match spec.ports().nth(index)?.container_port.filter(|port| *port != 0) {
             Some(port) => format!("its containerPort {port}"),
             None => format!("$PORT{index}"),
         };
-        return Some(format!("{address} does not answer; the app must listen on {port}"));
+        return Some(format!("{address} does not answer; the app must listen on {port}{sent}"));
     }
     let cause = task.status.health.iter().filter(|result| !result.alive);
     let cause = cause.filter_map(|result| result.last_failure_cause.as_deref()).next();
@@ -43,9 +47,44 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
         None if !has_fallback && !spec.health_checks.is_empty() && task.status.health.is_empty() => {
             format!("no health check on {host} has passed yet")
         }
-        None if task.status.readiness.as_ref().is_some_and(|result| !result.is_ready) => {
-            format!("the readiness check on {host} has not passed")
-        }
+        None if is_readiness_failing => format!("the readiness check on {host} has not passed{sent}"),
         None => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::domain::{ReadinessCheck, ReadinessResult, TaskStatus};
+    use crate::state::Command;
+    use crate::testkit::{TestCluster, an_app};
+
+    #[test]
+    fn names_host_of_readiness_check() {
+        let check = ReadinessCheck {
+            name: "ready".to_owned(),
+            is_https: false,
+            path: "/".to_owned(),
+            port_name: "http".to_owned(),
+            interval: Duration::from_secs(30),
+            timeout: Duration::from_secs(10),
+            ready_statuses: vec![200],
+            preserve_last_response: false,
+        };
+        let app = an_app("/web").any_ports(1).port_name(0, "http").label("PLATFORMD_0_HOST", "shop.example");
+        let app = app.with(|spec| (spec.readiness_checks, spec.checks_name_host) = (vec![check], true));
+        let mut cluster = TestCluster::with_agents(1);
+        cluster.put(&app);
+        let id = cluster.stage_one("/web");
+        cluster.start_unready(&id);
+        let task = cluster.row(&id).task.clone().unwrap();
+        let readiness = Some(Box::new(ReadinessResult { is_ready: false, last_response: None }));
+        let statuses = vec![(task.id, TaskStatus { readiness, ..task.status })];
+        cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses }]);
+        cluster.advance_time(Duration::from_secs(60));
+        let reason = unready_reason(&cluster.state, &app.id(), cluster.now()).unwrap();
+        assert!(reason.ends_with("; the readiness check sends shop.example as Host"), "{reason}");
+    }
 }

@@ -204,7 +204,7 @@ fn checks(spec: &RunSpec, ports: &[u16], is_pod: bool) -> Vec<LaunchCheck> {
             }
         };
         let mut headers = check.headers.clone();
-        if check.protocol.is_http() && !headers.keys().any(|name| name.eq_ignore_ascii_case("host")) {
+        if check.has_default_host() {
             headers.extend(checked_host(spec, ports, host_port).map(|host| ("Host".to_owned(), host)));
         }
         LaunchCheck { index, check: HealthCheck { port, headers, ..check.clone() }, host_port }
@@ -223,7 +223,7 @@ fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck
         Some(_) => 0,
         None => *ports.get(spec.host_port_index(&check.port_name)?)?,
     };
-    let host_name = checked_host(spec, ports, Some(host_port));
+    let host_name = spec.readiness_host();
     Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port, host_name })
 }
 

@@ -10,8 +10,8 @@ use super::service_ports::FreePorts;
 use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
 use platformd_core::domain::group::enclosing_groups;
 use platformd_core::domain::{
-    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Level, Plan, RunSpec, SpecChange, SpecVersion,
-    Violation, validate,
+    ANY_ROLE, Access, AppId, AppVersion, HealthCheck, InstanceId, Level, Plan, RunSpec, SpecChange,
+    SpecVersion, Violation, validate,
 };
 use platformd_core::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestResult, RequestRow};
@@ -172,7 +172,7 @@ pub(super) fn plan(
         }
         spec.checks_name_host = match (source, current) {
             (SpecSource::Edited, Some(current)) if !is_upgrade => current.spec.checks_name_host,
-            (SpecSource::Edited, _) => state.level() >= Level::V0_3 && !spec.port_hosts().is_empty(),
+            (SpecSource::Edited, _) => should_send_host_name(state, app, &spec),
             (SpecSource::PutBack(version), _) => {
                 state.versions.get(&(app.clone(), version)).is_some_and(|it| it.spec.checks_name_host)
             }
@@ -246,6 +246,20 @@ pub(super) fn plan(
         }
     }
     Ok(planned)
+}
+
+/// The value of [`RunSpec::checks_name_host`] for a new app or an upgrade. Checks that have passed with the address as `Host`
+/// keep it, because a server such as nginx may answer them only there.
+fn should_send_host_name(state: &ClusterState, app: &AppId, spec: &RunSpec) -> bool {
+    let has_default_host = |spec: &RunSpec| {
+        !spec.readiness_checks.is_empty() || spec.health_checks.iter().any(HealthCheck::has_default_host)
+    };
+    // The first releases did not record the last good version.
+    let version = state.apps.get(app).map(|row| row.last_good.unwrap_or(row.version));
+    let earlier = version.and_then(|version| state.versions.get(&(app.clone(), version)));
+    let sent_address = earlier.is_some_and(|it| has_default_host(&it.spec) && !it.spec.checks_name_host);
+    // Also set without a host name, so that an app which gets one later is not taken for one of an earlier release.
+    state.level() >= Level::V0_3 && has_default_host(spec) && !sent_address
 }
 
 /// Prefixes the path of each violation with the app's place in the request, or with its id.

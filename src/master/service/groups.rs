@@ -303,6 +303,9 @@ impl Editor<'_> {
                 // A request has no values of keys and secrets.
                 let mut stored = current.spec.clone();
                 stored.reset_keys();
+                // Nor has it the fields that masters set.
+                stored.checks_name_host = spec.checks_name_host;
+                stored.port_origins.clone_from(&spec.port_origins);
                 stored != **spec
             }),
             _ => true,

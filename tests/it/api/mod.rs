@@ -7,6 +7,7 @@ mod apps;
 mod attention;
 mod bad_input;
 mod certificates;
+mod check_hosts;
 mod clock;
 mod clocks;
 mod common;
