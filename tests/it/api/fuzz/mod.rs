@@ -102,7 +102,10 @@ fn parsers_survive_mutated_input() {
             Some(duration) => {
                 all.iter_mut().min_by_key(|it| it.cpu_time).filter(|_| started.elapsed() < duration)
             }
-            None => all.iter_mut().find(|it| it.inputs < it.target.inputs),
+            // Some targets accept only one input in a hundred, so the usual number may have none by chance.
+            None => {
+                all.iter_mut().find(|it| it.inputs < it.target.inputs * if it.accepted == 0 { 20 } else { 1 })
+            }
         };
         let Some(progress) = next else { break };
         inputs += 1;
