@@ -14,7 +14,9 @@ pub use platformd_base::{env, store, telemetry, transport};
 pub use platformd_core::{
     api_types, domain, endpoints, mesos, planner, protocol, responses, scheduler, state, what_if,
 };
-pub use platformd_master::{controllers, dispatcher, frameworks, image_store, keyring, links, measurements};
+pub use platformd_master::{
+    agent_client, controllers, dispatcher, frameworks, image_store, keyring, links, measurements, webhooks,
+};
 pub use platformd_raft as raft;
 #[cfg(not(feature = "sim"))]
 pub use platformd_traffic::{dns, proxy};

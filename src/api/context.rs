@@ -2,7 +2,6 @@
 
 pub(super) mod access_control;
 mod audit_log;
-pub(crate) mod deliveries;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,12 +25,14 @@ use platformd_core::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses, SharedCatalog};
 use platformd_core::scheduler::{IneligibleAgents, draining_agents};
 use platformd_core::state::ClusterState;
+use platformd_master::agent_client::AgentClient;
 use platformd_master::frameworks::Frameworks;
 use platformd_master::image_store::ImageStore;
 use platformd_master::links::Links;
 use platformd_master::measurements::Measurements;
 use platformd_master::service::ClusterService;
 use platformd_master::service::status::KnownMaster;
+use platformd_master::webhooks::Deliveries;
 
 /// One pointer, because axum clones it many times for each request.
 pub type Context = Arc<ApiState>;
@@ -69,14 +70,17 @@ pub struct ApiState {
     pub security: Security,
     /// The agents that the leader cannot reach, each with the address that it has tried.
     pub unreached_agents: watch::Sender<std::collections::BTreeMap<AgentId, String>>,
-    /// By receiver of notifications.
-    pub deliveries: watch::Sender<std::collections::BTreeMap<String, deliveries::Delivery>>,
+    pub deliveries: Deliveries,
     pub web: Arc<dyn WebContent>,
 }
 
 impl ApiState {
     pub fn store(&self) -> &Arc<dyn StateStore> {
         self.service.store()
+    }
+
+    pub fn agents(&self) -> AgentClient {
+        AgentClient::new(Arc::clone(self.store()), self.security.clone())
     }
 
     pub fn now(&self) -> Timestamp {

@@ -14,6 +14,7 @@ use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
 use platformd_core::domain::violation::truncated;
 use platformd_core::domain::{Denial, Level};
 use platformd_core::state::joins::JoinRefusal;
+use platformd_master::agent_client::AgentError;
 use platformd_master::service::ServiceError;
 
 /// Value of `Retry-After` with a 503, in seconds.
@@ -149,6 +150,21 @@ impl From<Denial> for ApiError {
             }
         };
         Self::refusal(StatusCode::FORBIDDEN, code, denial.to_string())
+    }
+}
+
+impl From<AgentError> for ApiError {
+    fn from(error: AgentError) -> Self {
+        let status = match &error {
+            AgentError::Unknown(_) => return Self::missing(error.to_string()),
+            AgentError::Outdated { .. } => StatusCode::CONFLICT,
+            AgentError::Unreachable { .. }
+            | AgentError::MasterRefused { .. }
+            | AgentError::UserRefused { .. }
+            | AgentError::Unreadable { .. } => StatusCode::BAD_GATEWAY,
+            AgentError::Failed { status, .. } => *status,
+        };
+        Self::new(status, error.to_string())
     }
 }
 

@@ -54,7 +54,4 @@ pub use platformd_base::env::credentials_file::CredentialsError;
 pub use platformd_master::links::Links;
 pub use route::{Dialect, Permission, Route, Scoping};
 pub use router::{openapi, router, routes};
-pub use v1::agent_addresses::watch_agent_addresses;
-pub use v1::notifier::notify_receivers;
-pub use v1::status::problem_metrics;
-pub use v1::volume_jobs::run_volume_jobs;
+pub use v1::status::{problem_metrics, status_source};

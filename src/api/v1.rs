@@ -1,6 +1,5 @@
 //! Handlers of `/v1`, platformd's own API. It rejects unknown fields and query parameters.
 
-pub(super) mod agent_addresses;
 mod agent_client;
 pub(super) mod app_logs;
 mod apps;
@@ -27,7 +26,6 @@ pub(super) mod instances;
 pub(super) mod join;
 pub(super) mod logs;
 pub(super) mod member_changes;
-pub(super) mod notifier;
 mod progress;
 mod prometheus;
 mod quotas;
@@ -42,10 +40,8 @@ mod stored_images;
 mod tokens;
 pub(super) mod usage;
 mod volume_backups;
-pub(super) mod volume_jobs;
 mod volume_moves;
 pub(super) mod volumes;
-mod webhook;
 pub(super) mod what_if;
 
 use axum::Json;

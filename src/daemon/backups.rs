@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::api;
-use crate::controllers::BackupDirectory;
+use crate::controllers::{BackupDirectory, StateEncoder};
 use crate::domain::{BackupSettings, ClusterId, Timestamp};
 use crate::env::{self, Clock, fs};
 use crate::planner::scheduled_backups::{file_name, newest_first};
@@ -117,9 +117,15 @@ impl BackupDirectory for Backups {
     }
 }
 
+impl StateEncoder for Backups {
+    fn encode_state(&self, state: View) -> BoxFuture<'_, io::Result<Vec<u8>>> {
+        Box::pin(self.encode_at(state, self.now()))
+    }
+}
+
 impl api::Backups for Backups {
     fn encode(&self, view: View) -> BoxFuture<'_, io::Result<Vec<u8>>> {
-        Box::pin(self.encode_at(view, self.now()))
+        self.encode_state(view)
     }
 
     fn problem(&self) -> Option<String> {

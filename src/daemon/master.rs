@@ -16,7 +16,7 @@ use super::joined_agents::JoinedAgents;
 use super::metrics::apps::AppMetrics;
 use super::{adapters, metrics};
 use crate::api;
-use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
+use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits, MasterServices};
 use crate::dispatcher::Dispatcher;
 use crate::domain::{DatacenterName, Strategy, Timestamp};
 use crate::endpoints::{AppHosts, SharedCatalog};
@@ -142,7 +142,7 @@ pub async fn start_for_hosts(
         reporter.publish(&[]);
         drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)))));
     }
-    let controllers = ControllerManager {
+    let mut controllers = ControllerManager {
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
         connections: dispatcher.sessions(),
@@ -160,6 +160,8 @@ pub async fn start_for_hosts(
         dns_ttl: config.dns_ttl,
         own_settings: config.own_settings,
         backups: Some(Arc::clone(&backups) as _),
+        // They need the context of the API.
+        services: None,
     };
     let framework_agents = Arc::new(adapters::FrameworkAgents {
         eligibility: eligibility.clone(),
@@ -195,22 +197,19 @@ pub async fn start_for_hosts(
         security: security.clone(),
         web: Arc::new(crate::web::Embedded),
         unreached_agents: watch::Sender::default(),
-        deliveries: watch::Sender::default(),
+        deliveries: Default::default(),
     };
     let context = Arc::new(api_state);
     context.metrics.add_source(api::problem_metrics(&context));
-    #[cfg(not(feature = "sim"))]
-    drop(env::spawn(
-        shutdown.clone().run_until_cancelled_owned(api::watch_agent_addresses(Arc::downgrade(&context))),
-    ));
-    #[cfg(not(feature = "sim"))]
-    drop(env::spawn(
-        shutdown.clone().run_until_cancelled_owned(api::notify_receivers(Arc::downgrade(&context))),
-    ));
-    #[cfg(not(feature = "sim"))]
-    drop(env::spawn(
-        shutdown.clone().run_until_cancelled_owned(api::run_volume_jobs(Arc::downgrade(&context))),
-    ));
+    controllers.services = Some(MasterServices {
+        service: Arc::clone(&service),
+        agents: context.agents(),
+        images: Arc::clone(&images),
+        encoder: backups,
+        status: api::status_source(&context),
+        deliveries: context.deliveries.clone(),
+        unreached_agents: context.unreached_agents.clone(),
+    });
     let router = api::with_default_user(api::router(context), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
     let listeners = api::Listeners {

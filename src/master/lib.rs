@@ -5,6 +5,7 @@
 // Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 
+pub mod agent_client;
 pub mod controllers;
 pub mod dispatcher;
 pub mod frameworks;
@@ -13,3 +14,4 @@ pub mod keyring;
 pub mod links;
 pub mod measurements;
 pub mod service;
+pub mod webhooks;

@@ -1,16 +1,14 @@
 //! The agent's side of requests from masters, which prove the identity of the cluster instead of sending a password.
 //!
-//! A master upgrades a connection to [`MASTER_PROTOCOL`], both sides authenticate as on the cluster port, and the master
-//! then sends an ordinary HTTP request through it. `v1::agent_client` is the other side.
+//! [`platformd_master::agent_client`] is the other side.
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, get_service, post};
@@ -29,16 +27,7 @@ use crate::credentials::{Credentials, require_credentials};
 use platformd_base::env::{self, open_files};
 use platformd_base::transport::{MasterPeer, Security};
 use platformd_core::protocol::FETCH_HEADER;
-
-pub(crate) const MASTER_PATH: &str = "/v1/master";
-pub(crate) const MASTER_PROTOCOL: &str = "platformd-master";
-
-/// The digest of the agent's identity token, which only this agent and the masters know. Without a cluster secret, it is
-/// the only proof of a master. It also keeps a request from reaching another agent that has taken over the address.
-pub(crate) const AGENT_DIGEST: HeaderName = HeaderName::from_static("x-platformd-agent-digest");
-
-/// Maximum duration of an HTTP exchange between a master and an agent, such as following the output of a task.
-pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+use platformd_master::agent_client::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
 
 /// Who besides masters may use the HTTP server of an agent.
 pub enum AgentClients {

@@ -1,37 +1,28 @@
-//! Sends requests from this master to the HTTP servers of agents.
+//! Finds the agent of a task, and passes the requests of clients on to it.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::access::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
 use crate::context::Context;
 use crate::credentials::Presented;
 use crate::error::ApiError;
-use platformd_base::env::net::TcpStream;
-use platformd_base::transport::{Io, send_http};
-use platformd_core::domain::{AgentInfo, Level, TaskId};
+use platformd_core::domain::{AgentInfo, TaskId};
 use platformd_core::state::{AgentAvailability, ClusterState};
+use platformd_master::agent_client::{AGENT_TIMEOUT, knows_masters};
 use platformd_master::service::{Caller, authorize_output, authorize_task};
 
-/// Longest wait for the agent to respond.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for this master's copy of the state to include a new task.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of agents that are asked for the output of a task that the state no longer contains.
 const AGENTS_ASKED_MAX: usize = 200;
-/// Maximum size of an error message from an agent.
-const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Path of a resource of a task on its agent.
 pub(super) fn task_path(task: &TaskId, resource: &str) -> String {
@@ -59,126 +50,9 @@ pub(super) async fn request(
     if let Some(protocol) = upgrade {
         request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
     }
-    let request = request.body(Body::empty()).map_err(|error| unreachable(agent, &error))?;
-    send(context, agent, request, AGENT_TIMEOUT).await
-}
-
-/// Sends a request to an agent, and returns its successful response, which must start within `response_timeout`. Its body
-/// may continue for [`EXCHANGE_TIMEOUT`].
-pub(super) async fn send(
-    context: &Context,
-    agent: &AgentInfo,
-    request: Request<Body>,
-    response_timeout: Duration,
-) -> Result<hyper::Response<Incoming>, ApiError> {
-    let stream = within(AGENT_TIMEOUT, agent, connect(context, agent)).await?;
-    let response = within(response_timeout, agent, exchange(stream, agent, request)).await?;
-    let status = response.status();
-    if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
-        Ok(response)
-    } else {
-        Err(response_error(agent, response).await)
-    }
-}
-
-fn knows_masters(agent: &AgentInfo) -> bool {
-    agent.level >= Level::RECOVERY
-}
-
-/// Opens a connection, and authenticates on it if the agent supports that. See `master_access`.
-async fn connect(context: &Context, agent: &AgentInfo) -> Result<Box<dyn Io>, ApiError> {
-    let failed = |error: std::io::Error| unreachable(agent, &error);
-    let stream = TcpStream::connect(http_address(agent).as_str()).await.map_err(failed)?;
-    // Interactive commands send single keystrokes, which must not be delayed.
-    let _ = stream.set_nodelay(true);
-    if !knows_masters(agent) {
-        return Ok(Box::new(stream));
-    }
-    let mut request = Request::post(MASTER_PATH)
-        .header(header::CONNECTION, "upgrade")
-        .header(header::UPGRADE, MASTER_PROTOCOL);
-    if let Some(digest) =
-        context.store().snapshot().agents.get(&agent.id).and_then(|row| row.identity_token.as_deref())
-    {
-        request = request.header(AGENT_DIGEST, digest);
-    }
-    let request = request.body(Body::empty()).map_err(|error| unreachable(agent, &error))?;
-    let response = exchange(stream, agent, request).await?;
-    match response.status() {
-        StatusCode::SWITCHING_PROTOCOLS => {}
-        StatusCode::SERVICE_UNAVAILABLE => return Err(response_error(agent, response).await),
-        status => return Err(refused(agent, &status)),
-    }
-    let stream = hyper::upgrade::on(response).await.map_err(|error| refused(agent, &error))?;
-    let connection = authenticate(context, agent, stream).await;
-    Ok(connection.map_err(|error| refused(agent, &error))?.into_stream())
-}
-
-/// An agent with a key of its own must prove that key.
-pub(super) async fn authenticate(
-    context: &Context,
-    agent: &AgentInfo,
-    stream: hyper::upgrade::Upgraded,
-) -> std::io::Result<platformd_base::transport::Connection> {
-    let own_key = context.store().snapshot().joins.public_key(&agent.id).map(str::parse).transpose();
-    context.security.authenticate_agent(TokioIo::new(stream), own_key.map_err(std::io::Error::other)?).await
-}
-
-async fn exchange(
-    stream: impl Io + 'static,
-    agent: &AgentInfo,
-    mut request: Request<Body>,
-) -> Result<hyper::Response<Incoming>, ApiError> {
-    let host = HeaderValue::try_from(http_address(agent)).map_err(|error| unreachable(agent, &error))?;
-    request.headers_mut().insert(header::HOST, host);
-    send_http(stream, request, sleep(EXCHANGE_TIMEOUT)).await.map_err(|error| unreachable(agent, &error))
-}
-
-async fn within<T>(
-    limit: Duration,
-    agent: &AgentInfo,
-    work: impl Future<Output = Result<T, ApiError>>,
-) -> Result<T, ApiError> {
-    let late = |_| unreachable(agent, &format!("no response within {} s", limit.as_secs()));
-    timeout(limit, work).await.map_err(late)?
-}
-
-fn unreachable(agent: &AgentInfo, why: &dyn Display) -> ApiError {
-    let message = format!(
-        "Cannot reach agent {} at {}: {why}. Check that it is running, and that its --http is an address that \
-         masters can connect to.",
-        agent.hostname,
-        http_address(agent)
-    );
-    ApiError::new(StatusCode::BAD_GATEWAY, message)
-}
-
-fn refused(agent: &AgentInfo, why: &dyn Display) -> ApiError {
-    let message = format!(
-        "The server at {} did not accept this master as a master of agent {}: {why}. Check that this agent listens \
-         there, and that it has the secret of this cluster.",
-        http_address(agent),
-        agent.hostname
-    );
-    ApiError::new(StatusCode::BAD_GATEWAY, message)
-}
-
-async fn response_error(agent: &AgentInfo, response: hyper::Response<Incoming>) -> ApiError {
-    let status = response.status();
-    let text = match Limited::new(response.into_body(), MESSAGE_BYTES_MAX).collect().await {
-        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
-        Err(_) => status.to_string(),
-    };
-    match status {
-        StatusCode::UNAUTHORIZED => {
-            let message = format!(
-                "Agent {} refused the user of this request. Upgrade it, or give it the same --http-credentials as masters.",
-                agent.hostname
-            );
-            ApiError::new(StatusCode::BAD_GATEWAY, message)
-        }
-        _ => ApiError::new(status, format!("Agent {}: {text}", agent.hostname)),
-    }
+    let request = request.body(Body::empty());
+    let request = request.map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
+    Ok(context.agents().send(agent, request, AGENT_TIMEOUT).await?)
 }
 
 /// The agent of a task, live or ended, whose sandbox the caller wants to access.
@@ -278,35 +152,4 @@ pub(super) async fn wait_for<T>(
         }
     };
     timeout(REPLICATION_TIMEOUT, search).await.unwrap_or(Ok(None))
-}
-
-/// Address of the agent's HTTP server. An agent that listens on all interfaces is reached by its host name.
-pub(super) fn http_address(agent: &AgentInfo) -> String {
-    match agent.http.rsplit_once(':') {
-        Some(("0.0.0.0" | "[::]", port)) if agent.hostname.contains(':') => {
-            format!("[{}]:{port}", agent.hostname)
-        }
-        Some(("0.0.0.0" | "[::]", port)) => format!("{}:{port}", agent.hostname),
-        _ => agent.http.clone(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use platformd_core::testkit::an_agent;
-
-    #[test]
-    fn reaches_agent_on_all_interfaces_by_host_name() {
-        let address = |http: &str| {
-            http_address(&AgentInfo {
-                http: http.to_owned(),
-                hostname: "h1".to_owned(),
-                ..an_agent("a").info()
-            })
-        };
-        assert_eq!(address("0.0.0.0:5051"), "h1:5051");
-        assert_eq!(address("[::]:5051"), "h1:5051");
-        assert_eq!(address("10.0.0.1:5051"), "10.0.0.1:5051");
-    }
 }

@@ -25,12 +25,12 @@ use crate::wire::limits::check_listed;
 use platformd_base::env::blocking;
 use platformd_base::store::View;
 use platformd_core::api_types::definitions::{
-    DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome, Warning,
+    DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, Warning,
 };
 use platformd_core::domain::{AppId, DeploymentId};
 use platformd_core::state::ClusterState;
 use platformd_master::keyring::Plaintext;
-use platformd_master::service::{Caller, Definitions, ServiceError, unsuccessful_versions};
+use platformd_master::service::{Caller, Definitions, ServiceError, version_outcomes};
 
 /// Maximum number of secrets that one request sets.
 const SECRETS_MAX: usize = 256;
@@ -192,14 +192,6 @@ pub(crate) async fn show(State(context): State<Context>, query: Query) -> Result
 /// `GET /v1/versions`: the stored versions of an app or pod, and which of them did not work.
 pub(crate) async fn versions(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_app(&context, &query).await?;
-    let unsuccessful = unsuccessful_versions(&view, &app);
-    let secrets = view.current(&app).map(|current| &current.spec.secret_revisions);
-    let outcomes = view.app_versions(&app).map(|(version, content)| VersionOutcome {
-        has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
-        version: version.to_string(),
-        is_unsuccessful: unsuccessful.contains(&version),
-    });
-    let mut versions: Vec<VersionOutcome> = outcomes.collect();
-    versions.reverse();
+    let versions = version_outcomes(&view, &app);
     Ok(Json(VersionList { versions }).into_response())
 }

@@ -100,7 +100,7 @@ async fn serve(
         ApiError::new(StatusCode::BAD_GATEWAY, message)
     };
     let stream = hyper::upgrade::on(response.await?).await.map_err(|error| unreachable(&error))?;
-    let agent_connection = agent_client::authenticate(&context, &agent, stream).await;
+    let agent_connection = context.agents().authenticate(&agent, stream).await;
     let agent_connection = agent_connection.map_err(|error| unreachable(&error))?;
     let revoked = Box::pin(revoked(context, request.extensions().get::<Credential>().cloned()));
     let forwarding =

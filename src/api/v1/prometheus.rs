@@ -12,7 +12,6 @@ use axum::response::{IntoResponse, Response};
 use http_body_util::Limited;
 use serde::Serialize;
 
-use super::agent_client::{self, http_address};
 use crate::context::{Context, Member};
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -20,6 +19,7 @@ use platformd_base::env::blocking;
 use platformd_base::store::Master;
 use platformd_core::domain::TaskState;
 use platformd_core::state::{AgentAvailability, ClusterState, InstanceRow};
+use platformd_master::agent_client::http_address;
 use platformd_master::service::find_agent;
 
 const KINDS: [&str; 3] = ["master", "agent", "app"];
@@ -90,7 +90,7 @@ pub(super) async fn agent_metrics(
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = axum::http::Uri::from_static("/metrics");
     request.headers_mut().extend(headers.get(header::ACCEPT).map(|value| (header::ACCEPT, value.clone())));
-    let response = agent_client::send(&context, &agent, request, METRICS_TIMEOUT).await?;
+    let response = context.agents().send(&agent, request, METRICS_TIMEOUT).await?;
     // An agent must not make a master serve a page.
     let given = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_metrics = |kind: &&str| {

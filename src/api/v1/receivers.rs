@@ -4,9 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
-use super::notifier::deliver;
 use super::settings::decode;
-use super::webhook::Webhook;
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
@@ -15,6 +13,7 @@ use platformd_core::api_types::notifications::{ReceiverInfo, ReceiverList, Recei
 use platformd_core::domain::ReceiverKind;
 use platformd_core::state::Receiver;
 use platformd_master::service::notifications::{find_receiver, test_notification};
+use platformd_master::webhooks::Webhook;
 
 pub(super) async fn list(
     State(context): State<Context>,
@@ -56,12 +55,13 @@ pub(super) async fn test(
     let view = context.read(/* stale */ false).await?;
     let receiver = find_receiver(&view, &name)?;
     let message = (receiver.kind == ReceiverKind::Webhook).then(|| test_notification(&view, &receiver));
-    let failure = deliver(&context, &view, &receiver, message).await.err();
+    let delivering = context.deliveries.deliver(&context.service, &context.clock, &view, &receiver, message);
+    let failure = delivering.await.err();
     Ok(Json(ReceiverInfo { failure, ..info(&context, &receiver) }))
 }
 
 fn info(context: &Context, receiver: &Receiver<'_>) -> ReceiverInfo {
-    let (row, delivery) = (receiver.row, context.last_delivery(receiver));
+    let (row, delivery) = (receiver.row, context.deliveries.latest(receiver));
     ReceiverInfo {
         name: receiver.name.to_owned(),
         kind: receiver.kind,

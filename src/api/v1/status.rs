@@ -1,4 +1,4 @@
-//! `GET /v1/status` and the metric of problems. Both gather the facts from which `service::status` decides.
+//! `GET /v1/status`, the metric of problems, and the status for notifications. All gather the facts from which `service::status` decides.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use platformd_base::telemetry::{Source, metrics};
 use platformd_core::api_types::status::ClusterStatus;
 use platformd_core::state::ClusterState;
 use platformd_master::service::status::{
-    AppErrors, LeaderFacts, RequestErrors, cluster_status, periods_around_upgrade, problem_counts,
+    AppErrors, LeaderFacts, RequestErrors, StatusSource, cluster_status, periods_around_upgrade,
+    problem_counts,
 };
 
 pub(crate) async fn show(
@@ -23,6 +24,11 @@ pub(crate) async fn show(
 ) -> Result<Json<ClusterStatus>, ApiError> {
     let view = context.read(query.is_stale()).await?;
     Ok(Json(blocking(move || cluster_status(&view, &facts(&context, &view), context.now())).await))
+}
+
+pub fn status_source(context: &Context) -> StatusSource {
+    let context = Arc::clone(context);
+    Arc::new(move |state| cluster_status(state, &facts(&context, state), context.now()))
 }
 
 /// Counts the problems by code, while this master leads and `context` is in use.
@@ -39,7 +45,7 @@ pub fn problem_metrics(context: &Context) -> Source {
 }
 
 /// For a token with a scope, `state` has only that scope.
-pub(super) fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
+fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
     let whole_state = context.store().snapshot();
     LeaderFacts {
         local_master: context.local_master.http.clone(),
@@ -57,7 +63,7 @@ pub(super) fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         unreached_agents: context.unreached_agents.borrow().clone(),
         failing_receivers: whole_state
             .receivers()
-            .filter_map(|it| Some((it.subject(), context.last_delivery(&it)?.failure?)))
+            .filter_map(|it| Some((it.subject(), context.deliveries.latest(&it)?.failure?)))
             .collect(),
         whole_state,
     }

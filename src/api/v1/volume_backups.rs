@@ -7,7 +7,6 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use futures_util::{StreamExt as _, stream};
 
-use super::volume_jobs::client;
 use super::volumes::{bad_request, decode, parse_app, restore_mode};
 use crate::access::Admitted;
 use crate::context::Context;
@@ -22,8 +21,9 @@ use platformd_core::api_types::volumes::VolumeList;
 use platformd_core::domain::{AgentId, AppId, BackupStore, InstanceId};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{AgentRow, ClusterState};
+use platformd_master::agent_client::unexpected_output;
 use platformd_master::service::{
-    RestoreMode, check_restore, choose_restore_agent, find_agent, find_volume, store_agents, volume_owner,
+    RestoreMode, check_restore, choose_restore_agent, find_agent, find_volume, volume_owner,
 };
 
 /// The limits of the steps of a check, which together stay below that of a request.
@@ -62,14 +62,14 @@ pub(super) async fn set_target(
     let state = context.service.state_for_volume_jobs().await?;
     let (policy, mut store) = context.service.plan_backup_target(&state, request)?;
     caller.note_object(policy.url.as_str());
-    let agents = store_agents(&state);
+    let agents = state.store_agents();
     let first = &agents.first().ok_or_else(no_agent)?.info.id;
     let refused =
         |why: String| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("Nothing was changed: {why}"));
     let mut warnings = check_agents(&context, &state, &agents, &mut store).await.map_err(refused)?;
     // Comes last, since it may create a repository that only this password opens.
     let write = VolumeJob::Open { store: store.clone(), write: true };
-    let written = client::run_briefly(&context, first, write, WRITE_TIMEOUT).await;
+    let written = context.agents().run_briefly(first, write, WRITE_TIMEOUT).await;
     // restic is silent for a long time while an S3 server responds with 500.
     written.map_err(|why| {
         let message = format!("Cannot write to the store {why}; check that it has room, and allows writes");
@@ -102,7 +102,7 @@ async fn check_agents(
     probes.extend(run_on_all(context, others.to_vec(), probe(None), PROBE_TIMEOUT).await?);
     let mut warnings = Vec::new();
     for (agent, output) in agents.iter().zip(probes) {
-        let VolumeJobOutput::Probed(probe) = output else { return Err(client::unexpected().message) };
+        let VolumeJobOutput::Probed(probe) = output else { return Err(unexpected_output().message) };
         let host = state.agents.get(agent).map_or("", |row| &row.info.hostname);
         if !probe.has_restic {
             return Err(format!(
@@ -136,7 +136,7 @@ async fn run_on_all(
 ) -> Result<Vec<VolumeJobOutput>, String> {
     let run = |agent: AgentId| {
         let (context, job) = (context.clone(), job.clone());
-        async move { client::run_briefly(&context, &agent, job, limit).await }
+        async move { context.agents().run_briefly(&agent, job, limit).await }
     };
     stream::iter(agents).map(run).buffered(CHECKED_AGENTS_MAX).collect::<Vec<_>>().await.into_iter().collect()
 }
@@ -164,13 +164,13 @@ pub(super) async fn list(State(context): State<Context>, query: Query) -> Result
     let state = context.service.state_for_volume_jobs().await?;
     let store = context.service.backup_store(&state)?;
     let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
-    let agent = store_agents(&state).first().ok_or_else(no_agent)?.info.id.clone();
+    let agent = state.store_agents().first().ok_or_else(no_agent)?.info.id.clone();
     let job = VolumeJob::List { store, app: volume_owner(&state, app) };
-    match client::run_briefly(&context, &agent, job, LIST_TIMEOUT).await {
+    match context.agents().run_briefly(&agent, job, LIST_TIMEOUT).await {
         Ok(VolumeJobOutput::Listed(backups)) => {
             Ok(Json(BackupList { backups: backups.iter().map(BackupInfo::of).collect() }))
         }
-        Ok(_) => Err(ApiError::new(StatusCode::CONFLICT, client::unexpected().message)),
+        Ok(_) => Err(ApiError::new(StatusCode::CONFLICT, unexpected_output().message)),
         Err(why) => Err(ApiError::new(StatusCode::CONFLICT, format!("Cannot list the backups {why}"))),
     }
 }
@@ -198,7 +198,7 @@ pub(super) async fn start_restore(
     check_restore(&state, &agent, &app, &mode)?;
     let volume = InstanceId::new_id(&app, random_uuid());
     let job = VolumeJob::Restore { store, app: from, backup: request.backup, volume: volume.clone() };
-    let job = client::ask(&context, &agent, volume.as_str(), Some(client::job_body(&job))).await?;
+    let job = context.agents().start_job(&agent, volume.as_str(), &job).await?;
     Ok(Json(describe_restore(&context, agent, volume, job)))
 }
 
@@ -232,7 +232,7 @@ pub(super) async fn show_restore(
     let (agent, volume) =
         (find_agent(&*context.read(/* stale */ true).await?, name)?, InstanceId::new(volume));
     volume.parse_app().ok_or_else(|| ApiError::missing("There is no such restore"))?;
-    let job = client::ask(&context, &agent, volume.as_str(), None).await?;
+    let job = context.agents().job_state(&agent, volume.as_str()).await?;
     Ok(Json(describe_restore(&context, agent, volume, job)))
 }
 

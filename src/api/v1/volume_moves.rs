@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
-use super::volume_jobs::check_space;
 use super::volumes::decode;
 use crate::access::Admitted;
 use crate::context::Context;
@@ -12,7 +11,7 @@ use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
 use platformd_core::api_types::volume_backups::{MoveInfo, MoveRequest};
 use platformd_core::state::{ClusterState, MoveChange, VolumeMove};
-use platformd_master::service::{find_agent, find_volumes, is_volume_name, plan_move};
+use platformd_master::service::{find_volumes, is_volume_name, plan_requested_move};
 
 fn describe(state: &ClusterState, row: &VolumeMove) -> Result<Json<MoveInfo>, ApiError> {
     MoveInfo::of(state, row).map(Json).ok_or_else(|| ApiError::missing("The move has an invalid volume"))
@@ -41,18 +40,15 @@ pub(super) async fn start(
     let request: MoveRequest = decode(&bytes)?;
     let refused = |why: String| ApiError::new(StatusCode::CONFLICT, format!("Cannot move '{name}': {why}"));
     let state = context.service.state_for_volume_jobs().await?;
-    let volumes = find_volumes(&state, &name)?;
-    let [volume] = volumes.as_slice() else {
-        return Err(refused("it has several volumes; name one from 'platformd volumes list'".to_owned()));
-    };
-    let row = plan_move(&state, volume, &find_agent(&state, &request.to)?, request.force).map_err(refused)?;
-    let row = VolumeMove { bytes: check_space(&context, &row).await.map_err(refused)?, ..row };
+    let row = plan_requested_move(&state, &name, &request)?;
+    let row = VolumeMove { bytes: context.agents().check_space(&row).await.map_err(refused)?, ..row };
     if query.flag("dryRun", false) {
         return describe(&state, &row);
     }
+    let volume = row.volume.clone();
     context.service.change_move(&caller, MoveChange::Start(row)).await?;
     let state = context.store().snapshot();
-    describe(&state, find(&state, volume.instance.as_str())?)
+    describe(&state, find(&state, volume.as_str())?)
 }
 
 pub(super) async fn show(

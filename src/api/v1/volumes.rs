@@ -128,13 +128,8 @@ pub(crate) async fn import(
     let _permit = logs::permit()?;
     let instance = InstanceId::new_id(&app, random_uuid());
     let upload = Request::put(agent_path(&instance)).body(request.into_body());
-    agent_client::send(
-        &context,
-        &agent,
-        upload.map_err(|error| bad_request(error.to_string()))?,
-        IMPORT_TIMEOUT,
-    )
-    .await?;
+    let upload = upload.map_err(|error| bad_request(error.to_string()))?;
+    context.agents().send(&agent, upload, IMPORT_TIMEOUT).await?;
     let volume = context.service.wait_for_volume(&agent.id, &instance).await?;
     Ok(Json(VolumeList::of(&context.store().snapshot(), &[volume])).into_response())
 }

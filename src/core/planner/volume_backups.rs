@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::domain::{AgentId, Level, ParsedSchedule, Timestamp};
-use crate::state::{AgentAvailability, AgentRow, BackupChange, BackupRecord, BackupSubject, ClusterState};
+use crate::domain::{AgentId, ParsedSchedule, Timestamp};
+use crate::state::{BackupChange, BackupRecord, BackupSubject, ClusterState};
 
 /// A failed backup is repeated after this time, until it has failed [`ATTEMPTS_MAX`] times in a row. Further attempts would
 /// pause apps far from the time that their users have chosen.
@@ -33,7 +33,7 @@ pub fn plan_backups(
         })
         .collect();
     subjects
-        .insert(BackupSubject::Cluster, (store_agents(state).first().map(|row| row.info.id.clone()), None));
+        .insert(BackupSubject::Cluster, (state.store_agents().first().map(|row| row.info.id.clone()), None));
 
     let added: Vec<BackupSubject> =
         subjects.keys().filter(|it| !backups.records.contains(*it)).cloned().collect();
@@ -76,17 +76,4 @@ pub fn is_backup_overdue(record: &BackupRecord, schedule: &ParsedSchedule, now: 
 
 pub fn is_maintenance_due(record: &BackupRecord, now: Timestamp) -> bool {
     now.since(record.maintained_at.unwrap_or(record.since)) >= MAINTENANCE_INTERVAL
-}
-
-/// The agents that can work on any repository, the best first. Those with volumes get the password anyway.
-pub fn store_agents(state: &ClusterState) -> Vec<&AgentRow> {
-    let rows = state.agents.values().map(|row| &**row);
-    let mut rows: Vec<&AgentRow> = rows
-        .filter(|row| row.availability == AgentAvailability::Registered && row.info.level >= Level::V0_3)
-        .collect();
-    rows.sort_by_cached_key(|row| {
-        let lacks_restic = row.machine.as_ref().is_some_and(|machine| machine.lacks_restic);
-        (lacks_restic, state.volumes_on(&row.info.id).next().is_none(), !row.can_run_tasks())
-    });
-    rows
 }

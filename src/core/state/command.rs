@@ -327,7 +327,7 @@ pub enum Command {
     /// Gives a project a deleted or unclaimed volume, and its present one counts as deleted. Refused while a task uses that
     /// one. With `None`, the project starts with an empty volume. Proposed by `service`, from [`Level::V0_3`] on.
     SetProjectVolume { project: AppId, volume: Option<(AgentId, InstanceId)> },
-    /// Configures, starts or ends backups of volumes. Proposed by `service` and the leader's loop for volumes, from
+    /// Configures, starts or ends backups of volumes. Proposed by `service` and `controllers::volume_backups`, from
     /// [`Level::V0_3`] on, like the next one.
     ChangeBackups(Box<super::BackupChange>),
     /// A step in the move of a volume. Refused when the volume or one of its agents has changed.

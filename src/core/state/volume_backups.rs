@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, PersistentVolume, Refusal, Sealed, SettingChange, Table};
+use super::{
+    AgentAvailability, AgentRow, ClusterState, PersistentVolume, Refusal, Sealed, SettingChange, Table,
+};
 use crate::domain::{
-    AgentId, AppId, AppVersion, BackupPlan, BackupPolicy, CompletedBackup, InstanceId, Timestamp,
+    AgentId, AppId, AppVersion, BackupPlan, BackupPolicy, CompletedBackup, InstanceId, Level, Timestamp,
     VolumeFailure, VolumeStatus,
 };
 
@@ -172,6 +174,19 @@ impl ClusterState {
     pub fn backed_up_volumes(&self, app: Option<&AppId>) -> Vec<(PersistentVolume, BackupPlan)> {
         let volumes = self.persistent_volumes(app).into_iter();
         volumes.filter_map(|volume| self.backup_plan(&volume).map(|plan| (volume, plan))).collect()
+    }
+
+    /// The agents that can work on any repository, the best first. Those with volumes get the password anyway.
+    pub fn store_agents(&self) -> Vec<&AgentRow> {
+        let rows = self.agents.values().map(|row| &**row);
+        let mut rows: Vec<&AgentRow> = rows
+            .filter(|row| row.availability == AgentAvailability::Registered && row.info.level >= Level::V0_3)
+            .collect();
+        rows.sort_by_cached_key(|row| {
+            let lacks_restic = row.machine.as_ref().is_some_and(|machine| machine.lacks_restic);
+            (lacks_restic, self.volumes_on(&row.info.id).next().is_none(), !row.can_run_tasks())
+        });
+        rows
     }
 
     pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<(), Refusal> {

@@ -112,6 +112,17 @@ impl LeaderStore {
         Ok(results)
     }
 
+    /// For commands that change the state without an event, and whose caller limits their rate. Returns whether all were
+    /// accepted.
+    pub(super) async fn propose_without_events(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<bool, ControllerError> {
+        let applied = self.propose(commands).await?;
+        self.record_effect();
+        Ok(applied.iter().all(|entry| entry.refusal().is_none()))
+    }
+
     /// Prevents the backoff after a proposal that has changed the state without an event.
     pub(super) fn record_effect(&self) {
         self.consecutive_noops.store(0, Ordering::Relaxed);

@@ -1,5 +1,6 @@
 //! Starts all controllers when this master becomes the leader, and stops them at the end of its term.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::agent_addresses::AgentAddresses;
 use super::agent_liveness::{AgentConnections, AgentLiveness, LivenessLimits};
 use super::authority::ApiAuthority;
 use super::backups::{BackupDirectory, ScheduledBackups};
@@ -23,18 +25,27 @@ use super::instances::Instances;
 use super::jobs::Jobs;
 use super::level::{LevelRaiser, MemberLevels};
 use super::measuring::Measuring;
+use super::notifier::Notifier;
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
 use super::sessions::Sessions;
+use super::stored_images::StoredImages;
 use super::unsent_runs::UnsentRuns;
+use super::volume_backups::{StateEncoder, VolumeBackups};
+use super::volume_moves::VolumeMoves;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
+use crate::agent_client::AgentClient;
 use crate::dispatcher::Proxies;
+use crate::image_store::ImageStore;
 use crate::keyring::Keyring;
 use crate::measurements::Measurements;
+use crate::service::ClusterService;
+use crate::service::status::StatusSource;
+use crate::webhooks::Deliveries;
 use platformd_base::env::{Clock, inherit_rng, random_uuid};
 use platformd_base::store::{Leadership, OfferedAgents, SessionRenewals, StateStore};
 use platformd_base::telemetry::SchedulingMetrics;
-use platformd_core::domain::{ClusterId, DatacenterName, Level, Strategy};
+use platformd_core::domain::{AgentId, ClusterId, DatacenterName, Level, Strategy};
 use platformd_core::state::OwnSettings;
 use platformd_core::state::{Command, DatacenterChange};
 
@@ -67,6 +78,20 @@ pub struct ControllerManager {
     pub own_settings: Arc<OwnSettings>,
     /// `None` in tests that write no scheduled backups.
     pub backups: Option<Arc<dyn BackupDirectory>>,
+    /// `None` in tests without a network.
+    pub services: Option<MasterServices>,
+}
+
+/// For the controllers that send requests to agents, to other masters, or to the receivers of notifications.
+pub struct MasterServices {
+    pub service: Arc<ClusterService>,
+    pub agents: AgentClient,
+    pub images: Arc<ImageStore>,
+    pub encoder: Arc<dyn StateEncoder>,
+    pub status: StatusSource,
+    pub deliveries: Deliveries,
+    /// Gets the agents that the leader cannot reach, each with the address that it has tried.
+    pub unreached_agents: watch::Sender<BTreeMap<AgentId, String>>,
 }
 
 impl ControllerManager {
@@ -176,6 +201,33 @@ impl ControllerManager {
             })
         };
         slots.extend(self.backups.clone().map(backups));
+        if let Some(services) = &self.services {
+            let MasterServices { service, agents, images, encoder, status, deliveries, unreached_agents } =
+                services;
+            slots.extend([
+                ControllerSlot::new(store(), |store| {
+                    VolumeBackups::new(store, Arc::clone(service), agents.clone(), Arc::clone(encoder))
+                }),
+                ControllerSlot::new(store(), |store| VolumeMoves::new(store, agents.clone())),
+                ControllerSlot::new(store(), |store| {
+                    AgentAddresses::new(store, agents.clone(), unreached_agents.clone())
+                }),
+                ControllerSlot::new(store(), |_| {
+                    Notifier::new(
+                        Arc::clone(service),
+                        Arc::clone(&self.clock),
+                        Arc::clone(status),
+                        deliveries.clone(),
+                    )
+                }),
+                ControllerSlot {
+                    wake: Some(images.pushes()),
+                    ..ControllerSlot::new(store(), |_| {
+                        StoredImages::new(Arc::clone(service), Arc::clone(images))
+                    })
+                },
+            ]);
+        }
         slots
     }
 }
@@ -207,8 +259,8 @@ async fn next_term(
     }
 }
 
-/// Propagates a panic of a controller, which ends the process.
-fn propagate_panic(finished: Option<Result<(), JoinError>>) {
+/// Propagates a panic of a controller to the master's supervisor, which ends the process.
+pub(super) fn propagate_panic(finished: Option<Result<(), JoinError>>) {
     if let Some(Err(error)) = finished
         && error.is_panic()
     {

@@ -3,9 +3,11 @@
 //! Each [`Controller`] compares desired with actual state and proposes commands for the difference. Its own
 //! data is only a cache, so that a new leader can take over at any time.
 
+mod agent_addresses;
 mod agent_eligibility;
 mod agent_liveness;
 mod authority;
+mod background;
 mod backups;
 mod certificates;
 mod clock;
@@ -15,17 +17,22 @@ mod deployments;
 mod drains;
 mod garbage_collector;
 mod instances;
+mod interval;
 mod jobs;
 mod leader_store;
 mod level;
 mod manager;
 mod measuring;
+mod notifier;
 mod pending_burst;
 mod run_controller;
 mod scheduling;
 mod sessions;
 mod stats;
+mod stored_images;
 mod unsent_runs;
+mod volume_backups;
+mod volume_moves;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -36,8 +43,9 @@ pub use authority::{KeyError, next_authority};
 pub use backups::BackupDirectory;
 pub use leader_store::{ControllerError, LeaderStore};
 pub use level::MemberLevels;
-pub use manager::ControllerManager;
+pub use manager::{ControllerManager, MasterServices};
 pub use stats::LeaderStats;
+pub use volume_backups::StateEncoder;
 
 pub trait Controller: Send {
     fn name(&self) -> &'static str;

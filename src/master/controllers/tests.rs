@@ -113,6 +113,7 @@ impl Cluster {
             keyring: Default::default(),
             own_settings: Default::default(),
             backups: None,
+            services: None,
             datacenter: None,
             dns_ttl,
         };

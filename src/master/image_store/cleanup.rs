@@ -1,4 +1,4 @@
-//! Deletes the images that have expired, and the files that no image has.
+//! Deletes the files that no image has.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,11 +22,6 @@ impl ImageStore {
         loop {
             were_recorded.append(&mut store.snapshot().stored_blobs());
             sleep(INTERVAL).await;
-            if self.is_leader()
-                && let Err(error) = self.service.remove_unused_images().await
-            {
-                tracing::debug!(%error, "failed to delete unused images");
-            }
             let (files, state) = (self.files.list().await, store.snapshot());
             if store.leadership().borrow().leader.is_none() || state.is_braked_after_restore() {
                 has_leader_since = Instant::now();

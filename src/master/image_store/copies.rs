@@ -15,7 +15,7 @@ use platformd_base::transport::{Connection, Purpose};
 use platformd_core::domain::{Digest, Sorting as _};
 use platformd_core::protocol::{ImageRequest, ImageResponse};
 
-/// How often a master looks for blobs that it lacks, and how often the leader asks the others.
+/// How often a master looks for blobs that it lacks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a master copies before it tells the leader how far it is.
 const COPY_WAIT: Duration = Duration::from_secs(3);
@@ -172,24 +172,23 @@ impl ImageStore {
         upload.finish().await.map(|_| true)
     }
 
-    pub(super) async fn survey_masters(&self) {
-        loop {
-            let needed = self.service.store().snapshot().stored_blobs();
-            let mut lacking = Vec::new();
-            if self.is_leader() && !needed.is_empty() {
-                let (own, peers) = (self.files.list().await.into_keys().collect(), (self.peers)());
-                let lists = join_all(peers.iter().map(|peer| self.query(peer, &ImageRequest::List))).await;
-                let others = peers
-                    .into_iter()
-                    .zip(lists)
-                    .filter_map(|(peer, it)| Some((peer.master.http, it.ok()?.1)));
-                for (master, present) in others.chain([(self.address.clone(), own)]) {
-                    lacking
-                        .push(LackingBlobs { master, blobs: needed.difference(&present).copied().collect() });
-                }
+    /// Asks each master which blobs it has, for [`Self::lacking`].
+    pub(crate) async fn survey_masters(&self) {
+        let needed = self.service.store().snapshot().stored_blobs();
+        let mut lacking = Vec::new();
+        if !needed.is_empty() {
+            let (own, peers) = (self.files.list().await.into_keys().collect(), (self.peers)());
+            let lists = join_all(peers.iter().map(|peer| self.query(peer, &ImageRequest::List))).await;
+            let others =
+                peers.into_iter().zip(lists).filter_map(|(peer, it)| Some((peer.master.http, it.ok()?.1)));
+            for (master, present) in others.chain([(self.address.clone(), own)]) {
+                lacking.push(LackingBlobs { master, blobs: needed.difference(&present).copied().collect() });
             }
-            *lock(&self.lacking) = lacking;
-            let _is_due = timeout(CHECK_INTERVAL, self.has_stored.notified()).await;
         }
+        *lock(&self.lacking) = lacking;
+    }
+
+    pub(crate) fn clear_survey(&self) {
+        lock(&self.lacking).clear();
     }
 }

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures_util::future::join3;
-use tokio::sync::{Notify, Semaphore};
+use futures_util::future::join;
+use tokio::sync::{Notify, Semaphore, watch};
 
 use self::files::BlobFiles;
 pub use self::files::{Upload, WriteError};
@@ -54,7 +54,8 @@ pub struct ImageStore {
     wanted: Mutex<BTreeMap<Digest, Option<String>>>,
     is_wanted: Notify,
     lacking: Mutex<Vec<LackingBlobs>>,
-    has_stored: Notify,
+    /// Counts the pushes that have stored an image.
+    pushes: watch::Sender<u64>,
 }
 
 impl ImageStore {
@@ -78,13 +79,13 @@ impl ImageStore {
             wanted: Mutex::default(),
             is_wanted: Notify::new(),
             lacking: Mutex::default(),
-            has_stored: Notify::new(),
+            pushes: watch::Sender::default(),
         }
     }
 
     /// Copies and deletes files until the future is dropped.
     pub async fn run(self: Arc<Self>) {
-        join3(self.copy_blobs(), self.survey_masters(), self.clean_up()).await;
+        join(self.copy_blobs(), self.clean_up()).await;
     }
 
     /// An entry for each master that has answered the leader's latest query. Empty on other masters.
@@ -92,8 +93,8 @@ impl ImageStore {
         lock(&self.lacking).clone()
     }
 
-    fn is_leader(&self) -> bool {
-        self.service.store().leadership().borrow().is_leader
+    pub(crate) fn pushes(&self) -> watch::Receiver<u64> {
+        self.pushes.subscribe()
     }
 }
 

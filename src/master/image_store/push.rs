@@ -86,7 +86,7 @@ impl ImageStore {
                 .into());
             }
         }
-        self.has_stored.notify_one();
+        self.pushes.send_modify(|count| *count += 1);
         Ok((name, PushOutcome::Stored))
     }
 

@@ -4,9 +4,24 @@ use super::change_queue::{Change, ChangeRequest};
 use super::edits::{InstancesToKill, plan};
 use super::groups::Edits;
 use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOptions, authorization};
+use platformd_core::api_types::definitions::VersionOutcome;
 use platformd_core::domain::{AppId, DeploymentId, Object, Permission, RunSpec, Timestamp};
-use platformd_core::planner::{Definitions, next_version, replaces_instances};
+use platformd_core::planner::{Definitions, next_version, replaces_instances, unsuccessful_versions};
 use platformd_core::state::{AppChange, ClusterState, GroupChanges};
+
+/// The stored versions of an app or pod, the newest first.
+pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome> {
+    let unsuccessful = unsuccessful_versions(state, app);
+    let secrets = state.current(app).map(|current| &current.spec.secret_revisions);
+    let outcomes = state.app_versions(app).map(|(version, content)| VersionOutcome {
+        has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
+        version: version.to_string(),
+        is_unsuccessful: unsuccessful.contains(&version),
+    });
+    let mut versions: Vec<VersionOutcome> = outcomes.collect();
+    versions.reverse();
+    versions
+}
 
 /// Checks the groups before their members are looked up. The apps are checked with the plan.
 fn authorize(definitions: &Definitions, caller: &Caller) -> Result<(), ServiceError> {

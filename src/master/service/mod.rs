@@ -57,7 +57,7 @@ pub use caller::{AuditNotes, Caller};
 pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCertificate, host_statuses};
 use change_queue::ChangeQueue;
 pub use datacenters::check_new_link;
-pub use definitions::{AppPreview, Preview};
+pub use definitions::{AppPreview, Preview, version_outcomes};
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
 pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
@@ -70,9 +70,7 @@ pub use platformd_core::api_types::outcome as progress;
 pub use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
 pub use platformd_core::domain::access::TOKEN_PREFIX;
 pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
-pub use platformd_core::planner::volume_backups::{is_maintenance_due, plan_backups, store_agents};
-pub use platformd_core::planner::volume_moves::{next_drain_move, plan_move};
-pub use platformd_core::planner::{Definitions, Edit, unsuccessful_versions};
+pub use platformd_core::planner::{Definitions, Edit};
 pub use platformd_core::responses::{
     RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
 };
@@ -83,7 +81,7 @@ pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
 pub use tasks::KillMode;
 pub use tokens::token_digest;
-pub use volume_backups::{find_volumes, volume_owner};
+pub use volume_backups::{find_volumes, plan_requested_move, volume_owner};
 pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::volumes::find_volume;
-use super::{Caller, ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError, find_agent};
 use crate::keyring::Plaintext;
 use platformd_base::store::View;
-use platformd_core::api_types::volume_backups::BackupTargetRequest;
+use platformd_core::api_types::volume_backups::{BackupTargetRequest, MoveRequest};
 use platformd_core::domain::volume_backup::BACKUP_SCHEDULE;
 use platformd_core::domain::{AgentId, AppId, BackupPolicy, BackupStore, KeepRule, Level, VolumeStatus};
+use platformd_core::planner::volume_moves::plan_move;
 use platformd_core::state::{
     BACKUP_STORE_KEY, BackupChange, BackupSubject, ClusterState, Command, MoveChange, PersistentVolume,
-    SettingRow,
+    SettingRow, VolumeMove,
 };
 
 fn not_configured() -> ServiceError {
@@ -29,6 +30,23 @@ pub fn find_volumes(state: &ClusterState, name: &str) -> Result<Vec<PersistentVo
     let mut volumes = owner.map(|owner| state.persistent_volumes(Some(&owner))).unwrap_or_default();
     volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
     if volumes.is_empty() { Ok(vec![find_volume(state, name)?]) } else { Ok(volumes) }
+}
+
+/// The move of the volume, app or project with this name as it would start, without its size.
+///
+/// # Errors
+/// `Conflict` if it cannot start now, and as [`find_volumes`] and [`find_agent`].
+pub fn plan_requested_move(
+    state: &ClusterState,
+    name: &str,
+    request: &MoveRequest,
+) -> Result<VolumeMove, ServiceError> {
+    let refused = |why: &str| ServiceError::Conflict(format!("Cannot move '{name}': {why}"));
+    let volumes = find_volumes(state, name)?;
+    let [volume] = volumes.as_slice() else {
+        return Err(refused("it has several volumes; name one from 'platformd volumes list'"));
+    };
+    plan_move(state, volume, &find_agent(state, &request.to)?, request.force).map_err(|why| refused(&why))
 }
 
 /// The project of `app` if the app keeps its data there, or else the app.

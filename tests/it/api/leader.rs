@@ -92,6 +92,7 @@ impl Leader {
             keyring: Default::default(),
             own_settings: Default::default(),
             backups: None,
+            services: None,
             datacenter: None,
             dns_ttl: Duration::ZERO,
         };

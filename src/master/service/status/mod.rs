@@ -38,6 +38,9 @@ const AGENT_PROBLEMS_MAX: usize = 20;
 /// Maximum number of closed service ports that are listed.
 const CLOSED_PORTS_MAX: usize = 20;
 
+/// Computes the status of the whole cluster from its state, as this master sees it now. May take long.
+pub type StatusSource = std::sync::Arc<dyn Fn(&ClusterState) -> ClusterStatus + Send + Sync>;
+
 /// What a master knows besides the state that the caller may see. A standby knows only a part of it.
 pub struct LeaderFacts {
     /// The state of all scopes. Certificates and secrets are checked in it.

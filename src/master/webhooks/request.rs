@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{Request, Uri, header};
+use http_body_util::Full;
+use hyper::body::Bytes;
+use hyper::{Request, Uri, header};
 use tokio::time::{sleep, timeout};
 
-use crate::http::headers::JSON;
 use platformd_base::env::blocking;
 use platformd_base::transport::{HttpsConnector, Io, connect_outbound, send_http};
 use platformd_core::api_types::notifications::Notification;
@@ -14,7 +14,7 @@ use platformd_core::api_types::notifications::Notification;
 const URL_BYTES_MAX: usize = 2048;
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Webhook {
+pub struct Webhook {
     uri: Uri,
     has_tls: bool,
     host: String,
@@ -22,7 +22,9 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    pub(super) fn parse(url: &str) -> Result<Self, String> {
+    /// # Errors
+    /// What was expected instead.
+    pub fn parse(url: &str) -> Result<Self, String> {
         let expected =
             || format!("expected an http or https URL of at most {URL_BYTES_MAX} bytes, without a user");
         let uri: Uri = url.parse().ok().filter(|_| url.len() <= URL_BYTES_MAX).ok_or_else(expected)?;
@@ -39,7 +41,7 @@ impl Webhook {
         Ok(Self { has_tls: scheme == "https", host, authority: authority.to_string(), uri })
     }
 
-    pub(super) fn origin(&self) -> String {
+    pub fn origin(&self) -> String {
         format!("{}://{}", self.uri.scheme_str().unwrap_or_default(), self.authority)
     }
 
@@ -55,8 +57,11 @@ impl Webhook {
         let request = Request::builder().uri(target).header(header::HOST, &self.authority);
         let request = request.header(header::USER_AGENT, "platformd");
         let request = match message.map(serde_json::to_vec).transpose().map_err(|error| error.to_string())? {
-            Some(body) => request.method("POST").header(header::CONTENT_TYPE, JSON).body(Body::from(body)),
-            None => request.body(Body::empty()),
+            Some(body) => request
+                .method("POST")
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(Full::new(Bytes::from(body))),
+            None => request.body(Full::default()),
         };
         let request = request.map_err(|_| "the URL is invalid")?;
         let stream = self.connect().await.map_err(|error| format!("cannot connect: {error}"))?;
