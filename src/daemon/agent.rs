@@ -5,13 +5,14 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::Supervisor;
 use crate::agent::driver::TaskDriver;
 use crate::agent::{
     Agent, AgentDataDir, AgentDependencies, AgentError, AgentSettings, AgentView, HostDns, HostProxy,
     PortProbe,
 };
 use crate::api::MasterAccess;
-use crate::env::{self, Clock};
+use crate::env::Clock;
 use crate::telemetry::Registry;
 
 pub struct AgentRuntimeParts {
@@ -32,6 +33,7 @@ pub struct RunningAgent {
     pub driver: Arc<dyn TaskDriver>,
     pub proxy: Option<Arc<dyn HostProxy>>,
     pub master_access: MasterAccess,
+    pub supervisor: Supervisor,
     shutdown: CancellationToken,
     running: JoinHandle<()>,
 }
@@ -65,9 +67,19 @@ pub fn start(
     let (view, executor_host) = (agent.view(), agent.executor_host());
     let sampled = Arc::clone(&view);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
-    let shutdown = CancellationToken::new();
-    let running = env::spawn(agent.run(shutdown.clone()));
-    Ok(RunningAgent { view, executor_host, registry, driver, proxy, master_access, shutdown, running })
+    let (shutdown, supervisor) = (CancellationToken::new(), Supervisor::default());
+    let running = supervisor.spawn("event loop", agent.run(shutdown.clone()));
+    Ok(RunningAgent {
+        view,
+        executor_host,
+        registry,
+        driver,
+        proxy,
+        master_access,
+        supervisor,
+        shutdown,
+        running,
+    })
 }
 
 impl RunningAgent {

@@ -22,7 +22,7 @@ use self::output::{DevCluster, print_line, report_apps, report_failures};
 use super::dns::{self, BoundDns};
 use super::listen::{Bound, bind};
 use super::master::{self, MasterConfig, RunningMaster};
-use super::process::failed;
+use super::process::{failed, panicked};
 use super::runtimes;
 use super::signals::Stop;
 use crate::agent::{AgentDataDir, AgentView, RunningProxy, stop_proxy};
@@ -48,7 +48,7 @@ struct Datacenter {
     _dns: Option<DropGuard>,
 }
 
-/// Runs until `stop` is requested, a master fails, or the app file is rejected.
+/// Runs until `stop` is requested, a master or an agent fails, or the app file is rejected.
 pub(super) async fn run(settings: DevSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
     let app = settings.file.as_deref().map(app::read).transpose()?;
     let mut datacenters = Vec::new();
@@ -371,8 +371,15 @@ fn current_user() -> Option<Arc<str>> {
 }
 
 async fn any_failed(datacenters: &[Datacenter]) -> ExitError {
-    let failures =
-        datacenters.iter().flat_map(|datacenter| &datacenter.masters).map(|master| Box::pin(failed(master)));
+    let mut failures: Vec<futures_util::future::LocalBoxFuture<'_, ExitError>> = Vec::new();
+    for datacenter in datacenters {
+        for master in &datacenter.masters {
+            failures.push(Box::pin(failed(master)));
+        }
+        for agent in &datacenter.agents {
+            failures.push(Box::pin(panicked(&agent.running.supervisor)));
+        }
+    }
     futures_util::future::select_all(failures).await.0
 }
 

@@ -14,14 +14,14 @@ use super::backups::Backups;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::joined_agents::JoinedAgents;
 use super::metrics::apps::AppMetrics;
-use super::{adapters, metrics};
+use super::{Supervisor, adapters, metrics};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits, MasterServices};
 use crate::dispatcher::Dispatcher;
 use crate::domain::{DatacenterName, Strategy, Timestamp};
 use crate::endpoints::{AppHosts, SharedCatalog};
+use crate::env::Clock;
 use crate::env::net::TcpListener;
-use crate::env::{self, Clock};
 use crate::frameworks::{FrameworkLimits, Frameworks};
 use crate::image_store::ImageStore;
 use crate::keyring::Keyring;
@@ -76,6 +76,7 @@ pub struct RunningMaster {
     pub store: Arc<dyn StateStore>,
     pub service: Arc<ClusterService>,
     pub catalog: Arc<SharedCatalog>,
+    pub supervisor: Supervisor,
     raft: RaftHandle,
     raft_runtime: Option<Handle>,
     shutdown: CancellationToken,
@@ -101,12 +102,12 @@ pub async fn start_for_hosts(
     let raft = start_raft(config.raft, config.raft_runtime.clone(), &clock).await?;
     let local_master = Master { node: raft.node(), http, https, cluster };
     let store: Arc<dyn StateStore> = raft.store();
-    let shutdown = CancellationToken::new();
+    let (shutdown, supervisor) = (CancellationToken::new(), Supervisor::default());
 
     let keyring = Keyring::new(security.sealing_keys());
     let reloaded = keyring.clone();
     let reloading = security.clone().follow_sealing_keys(move |keys| reloaded.set_keys(keys));
-    drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reloading)));
+    supervisor.spawn("keyring", shutdown.clone().run_until_cancelled_owned(reloading));
     let dispatcher =
         Dispatcher::with_keyring(Arc::clone(&store), adapters::master_addresses(&raft), keyring.clone());
     dispatcher.proxies().set_app_hosts(config.app_hosts);
@@ -117,8 +118,9 @@ pub async fn start_for_hosts(
     let frameworks = Arc::new(Frameworks::new(Arc::clone(&store), Arc::clone(&clock)));
     let (address, peers) = (local_master.http.clone(), adapters::peers(&raft));
     let images = Arc::new(ImageStore::new(&data_dir, address, Arc::clone(&service), security.clone(), peers));
+    // Layers are files on the real disk.
     #[cfg(not(feature = "sim"))]
-    drop(env::spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&images).run())));
+    supervisor.spawn("image store", shutdown.clone().run_until_cancelled_owned(Arc::clone(&images).run()));
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
@@ -128,7 +130,7 @@ pub async fn start_for_hosts(
     registry.add_source(metrics::usage::source(Arc::clone(&store), dispatcher.measurements()));
     let notified = Arc::clone(&dispatcher);
     let links = Arc::new(api::Links::new(Arc::clone(&catalog), move || notified.notify_catalog_changed()));
-    drop(env::spawn(Arc::clone(&links).run(Arc::clone(&service), shutdown.clone())));
+    supervisor.spawn("links to datacenters", Arc::clone(&links).run(Arc::clone(&service), shutdown.clone()));
     registry.add_source(metrics::datacenters::source(Arc::clone(&links), Arc::clone(&service)));
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
@@ -140,7 +142,8 @@ pub async fn start_for_hosts(
         let reporter =
             super::master_report::MasterReporter { membership: raft.membership(), own, has_own_certificate };
         reporter.publish(&[]);
-        drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)))));
+        let reporting = shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)));
+        supervisor.spawn("checks of settings", reporting);
     }
     let mut controllers = ControllerManager {
         store: Arc::clone(&store),
@@ -220,10 +223,11 @@ pub async fn start_for_hosts(
         forwarding_over_http: api::ForwardingOverHttp::BelowLevel(Arc::clone(&store)),
     };
     let tasks = vec![
-        env::spawn(controllers.run(shutdown.clone())),
-        env::spawn(frameworks.run(framework_agents, config.frameworks, shutdown.clone())),
-        dispatcher.start(shutdown.clone()),
-        env::spawn(api::serve_all(listeners, router, hosts, config.max_connections, shutdown.clone())),
+        supervisor.spawn("controllers", controllers.run(shutdown.clone())),
+        supervisor.spawn("frameworks", frameworks.run(framework_agents, config.frameworks, shutdown.clone())),
+        supervisor.watch("dispatcher", dispatcher.start(shutdown.clone())),
+        supervisor
+            .spawn("API", api::serve_all(listeners, router, hosts, config.max_connections, shutdown.clone())),
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {
@@ -237,13 +241,14 @@ pub async fn start_for_hosts(
         shutdown: shutdown.clone(),
         limits: ConnectionLimits::new(config.max_connections),
     };
-    let accepting = env::spawn(server.accept(config.cluster));
+    let accepting = supervisor.spawn("cluster port", server.accept(config.cluster));
     Ok(RunningMaster {
         local_master,
         data_dir,
         store,
         service,
         catalog,
+        supervisor,
         raft,
         raft_runtime,
         shutdown,
@@ -291,11 +296,11 @@ impl RunningMaster {
         let certificates = super::authority::Certificates {
             store: Arc::clone(&self.store),
             keyring: self.service.keyring().clone(),
-            clock: Arc::new(env::SystemClock),
+            clock: Arc::new(crate::env::SystemClock),
             data_dir: self.data_dir.clone(),
             own,
         };
-        drop(env::spawn(certificates.run(self.shutdown.clone())));
+        self.supervisor.spawn("certificates", certificates.run(self.shutdown.clone()));
     }
 
     /// Holds a reason once Raft has failed.

@@ -35,6 +35,7 @@ mod runtimes;
 mod secrets;
 #[cfg(not(feature = "sim"))]
 mod signals;
+mod supervisor;
 
 #[cfg(not(feature = "sim"))]
 pub(crate) use leftovers::remove_leftovers;
@@ -44,3 +45,4 @@ pub(crate) use process::{
 };
 #[cfg(not(feature = "sim"))]
 pub use signals::Stop;
+pub use supervisor::Supervisor;

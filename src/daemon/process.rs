@@ -14,7 +14,7 @@ use super::listen::bind;
 use super::master::{MasterConfig, RunningMaster};
 use super::reload::{Hangups, ReloadedFiles};
 use super::signals::Stop;
-use super::{agent, dev, dns, master, runtimes, secrets};
+use super::{Supervisor, agent, dev, dns, master, runtimes, secrets};
 use crate::agent::driver::TaskDriver;
 use crate::agent::{AgentDataDir, AgentSettings, HostDns, HostProxy, KernelPorts, ProxyClient, RunningProxy};
 use crate::api;
@@ -104,9 +104,23 @@ fn run_then_exit<T>(runtime: Runtime, work: impl Future<Output = T>) -> T {
     result
 }
 
-/// Waits until Raft fails, for example because the disk does not accept writes. The process should exit with
-/// the returned error.
+/// Waits until a background task panics, or Raft fails, for example because the disk does not accept writes. The process
+/// should exit with the returned error.
 pub(super) async fn failed(master: &RunningMaster) -> ExitError {
+    tokio::select! {
+        biased;
+        error = raft_failed(master) => error,
+        error = panicked(&master.supervisor) => error,
+    }
+}
+
+pub(super) async fn panicked(supervisor: &Supervisor) -> ExitError {
+    let task = supervisor.wait_for_panic().await;
+    let text = format!("stopped by a bug in the {task}; start again, and report the panic in the log");
+    ExitError::new(exit_code::FAILED, text)
+}
+
+async fn raft_failed(master: &RunningMaster) -> ExitError {
     let mut failed = master.failed();
     let reason = match failed.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),
@@ -319,6 +333,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     );
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
+        reason = panicked(&running.supervisor) => Err(reason),
         reason = address_changed(settings.detected_address) => Err(reason),
     };
     tracing::info!("agent stopping; its tasks keep running");

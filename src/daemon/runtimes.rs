@@ -268,7 +268,7 @@ pub(super) fn start_log_sink(
     running.registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let (view, driver) = (Arc::clone(&running.view), Arc::clone(&running.driver));
     let sending = sink.run(own, hostname, view, driver, Arc::new(SystemClock));
-    crate::env::spawn(shutdown.run_until_cancelled_owned(sending));
+    running.supervisor.spawn("log sink", shutdown.run_until_cancelled_owned(sending));
 }
 
 /// Serves task logs and metrics of an agent until `shutdown`. `exec` authenticates masters that run commands in tasks;
@@ -299,13 +299,16 @@ pub(super) fn serve(
     let guarded =
         running.master_access.clone().guard(router.merge(mesos.router()), clients, shutdown.clone());
     let router = for_executors.merge(guarded);
-    crate::env::spawn(api::serve_for_hosts(
-        listener,
-        router,
-        hosts,
-        crate::env::open_files::api_connections_default(),
-        shutdown,
-    ))
+    running.supervisor.spawn(
+        "HTTP server",
+        api::serve_for_hosts(
+            listener,
+            router,
+            hosts,
+            crate::env::open_files::api_connections_default(),
+            shutdown,
+        ),
+    )
 }
 
 #[cfg(test)]

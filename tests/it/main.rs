@@ -60,6 +60,7 @@ mod schedules;
 mod secrets;
 #[cfg(not(feature = "sim"))]
 mod spawned;
+mod supervision;
 mod tidy;
 #[cfg(not(feature = "sim"))]
 mod time_limits;

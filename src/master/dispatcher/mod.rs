@@ -159,11 +159,16 @@ impl Dispatcher {
         let (masters, changed_at) = (Arc::clone(&self.masters), Arc::clone(&self.catalog_changed_at));
         let catalog = catalog::publish(store(), masters, self.catalog(), changed_at, shutdown.clone());
         let recorder_task = recorder_task.map(|task| env::spawn(task.run(store(), shutdown)));
-        env::spawn(async move {
-            tokio::join!(watcher, publisher, catalog);
-            if let Some(recorder_task) = recorder_task {
-                let _ = recorder_task.await;
+        let recorder = async move {
+            if let Some(task) = recorder_task
+                && let Err(error) = task.await
+                && error.is_panic()
+            {
+                std::panic::resume_unwind(error.into_panic());
             }
+        };
+        env::spawn(async move {
+            tokio::join!(watcher, publisher, catalog, recorder);
         })
     }
 
