@@ -2,6 +2,7 @@
 //! links and documentation.
 
 mod api_layers;
+mod loops;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
