@@ -185,6 +185,11 @@ impl Operations {
             holds.wait_to_stop(&handle.task).await;
             let _permit = permits.acquire().await;
             let result = call.run(driver.stop(&handle, grace)).await;
+            if env::injected_bugs::skips_exit_wait() {
+                let ended =
+                    crate::driver::Ended { exit: Default::default(), at: None, message: String::new() };
+                return Input::TaskEnded { task: handle.task, result: Ok(ended) };
+            }
             Input::StopSent { task: handle.task, result }
         });
     }

@@ -109,6 +109,18 @@ impl AgentView {
         self.read_tasks().values().any(|record| !record.is_ended() && uses_volume(&record.launch, volume))
     }
 
+    /// For the simulator, whose backups have no files.
+    #[cfg(feature = "sim")]
+    pub fn holds(&self) -> &VolumeHolds {
+        &self.holds
+    }
+
+    /// For the simulator, after an import.
+    #[cfg(feature = "sim")]
+    pub fn notify_volumes_changed(&self) {
+        self.volumes_changed.notify_one();
+    }
+
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

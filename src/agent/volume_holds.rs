@@ -11,7 +11,7 @@ use platformd_core::domain::{InstanceId, TaskId, TaskLaunch};
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(crate) struct VolumeHolds(watch::Sender<State>);
+pub struct VolumeHolds(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -21,10 +21,8 @@ struct State {
 }
 
 /// Ends the hold when it is dropped.
-#[cfg(not(feature = "sim"))]
-pub(crate) struct Hold<'a>(&'a VolumeHolds, fn(&mut State));
+pub struct Hold<'a>(&'a VolumeHolds, fn(&mut State));
 
-#[cfg(not(feature = "sim"))]
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
         self.0.0.send_modify(self.1);
@@ -33,16 +31,14 @@ impl Drop for Hold<'_> {
 
 impl VolumeHolds {
     /// Keeps the volume from being renamed or deleted.
-    #[cfg(not(feature = "sim"))]
-    pub(crate) fn read(&self, volume: &InstanceId) -> Hold<'_> {
+    pub fn read(&self, volume: &InstanceId) -> Hold<'_> {
         self.0.send_modify(|state| state.read = Some(volume.clone()));
         Hold(self, |state| state.read = None)
     }
 
     /// Delays the starts and stops of the volume's tasks, and discards their failed checks. A task whose start is under
     /// way is already in the agent's view.
-    #[cfg(not(feature = "sim"))]
-    pub(crate) fn pause(&self, volume: &InstanceId) -> Hold<'_> {
+    pub fn pause(&self, volume: &InstanceId) -> Hold<'_> {
         self.0.send_modify(|state| state.paused = Some(volume.clone()));
         Hold(self, |state| state.resumed = state.paused.take().map(|volume| (volume, Instant::now())))
     }

@@ -39,6 +39,17 @@ pub async fn ask(
     key: Option<&str>,
     body: Option<&Value>,
 ) -> Option<Response> {
+    ask_within(REQUEST_TIMEOUT, host, method, path, key, body).await
+}
+
+pub async fn ask_within(
+    limit: Duration,
+    host: &str,
+    method: &str,
+    path: &str,
+    key: Option<&str>,
+    body: Option<&Value>,
+) -> Option<Response> {
     let exchange = async {
         let stream = turmoil::net::TcpStream::connect((host, 8080)).await.ok()?;
         let (mut sender, connection) =
@@ -58,7 +69,7 @@ pub async fn ask(
         connection.abort();
         Some(Response { status, body: serde_json::from_slice(&bytes).unwrap_or(Value::Null), token })
     };
-    tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.ok()?
+    tokio::time::timeout(limit, exchange).await.ok()?
 }
 
 /// Sends a request to each master until one gives the expected answer. Never gives up.

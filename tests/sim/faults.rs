@@ -84,6 +84,8 @@ pub struct Faults {
     agents_free_from: Step,
     /// Whether random partitions of agents only delay their messages.
     pub retransmits: bool,
+    /// Whether all partitions of agents do. A copy of a volume that has stalled for good would take a day to fail.
+    pub always_retransmits: bool,
     pub crashes: u32,
     pub partitions: u32,
 }
@@ -103,6 +105,7 @@ impl Faults {
             next: 0,
             agents_free_from: 0,
             retransmits: false,
+            always_retransmits: false,
             crashes: 0,
             partitions: 0,
         }
@@ -151,7 +154,8 @@ impl Faults {
         if self.rng.random_bool(0.5) {
             self.crash(sim, host, until, oracle);
         } else if pick_agent && self.retransmits {
-            self.delay(sim, host, until, oracle);
+            let others = self.masters_except(&host);
+            self.delay(sim, host, others, until, oracle);
         } else {
             let others = self.masters_except(&host);
             self.partition(sim, host, others, until, oracle);
@@ -242,6 +246,9 @@ impl Faults {
         until: Step,
         oracle: &Oracle,
     ) {
+        if self.always_retransmits && self.agents.contains(&host) {
+            return self.delay(sim, host, others, until, oracle);
+        }
         oracle.note(&format!("partition {host} from {others:?}"));
         for other in &others {
             sim.partition(host.as_str(), other.as_str());
@@ -250,8 +257,7 @@ impl Faults {
         self.active.push((until, Fault::Partition { host, others }));
     }
 
-    fn delay(&mut self, sim: &mut Sim<'_>, host: String, until: Step, oracle: &Oracle) {
-        let others = self.masters_except(&host);
+    fn delay(&mut self, sim: &mut Sim<'_>, host: String, others: Vec<String>, until: Step, oracle: &Oracle) {
         oracle.note(&format!("delay messages between {host} and {others:?}"));
         for other in &others {
             sim.hold(host.as_str(), other.as_str());

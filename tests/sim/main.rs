@@ -5,12 +5,14 @@
 //! * `--seeds 1000..2000` runs other seeds.
 //! * `--seed 7` runs one seed, and also prints its history if `HISTORY=1` is set. `LOG=platformd=debug` prints
 //!   the log of all hosts.
+//! * `--scenario data` runs only one of `simulation::SCENARIOS` for each seed.
 //! * `--mutant no-fsync` enables a deliberate bug; `simulation::enable_mutant` lists them. The command then succeeds
 //!   if a seed detects it.
 //!
 //! Each seed runs in its own process, because the runtime has random state that is global to a process.
 
 mod client;
+mod data;
 mod delays;
 mod faults;
 mod frameworks;
@@ -38,7 +40,15 @@ const REPEATED: u64 = 6;
 
 struct Options {
     seeds: std::ops::Range<u64>,
+    variant: Variant,
+}
+
+/// What each seed runs.
+#[derive(Clone)]
+struct Variant {
     mutant: Option<String>,
+    /// `None` runs all.
+    scenario: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -47,24 +57,24 @@ fn main() -> ExitCode {
         let at = args.iter().position(|arg| arg == name)?;
         args.get(at + 1).cloned()
     };
-    let mutant = value("--mutant");
+    let variant = Variant { mutant: value("--mutant"), scenario: value("--scenario") };
     if let Some(seed) = value("--seed") {
-        return run_seed(seed.parse().expect("--seed takes a number"), mutant.as_deref());
+        return run_seed(seed.parse().expect("--seed takes a number"), &variant);
     }
     let seeds = value("--seeds").map_or(SEEDS, |range| {
         let (from, to) = range.split_once("..").expect("--seeds takes FROM..TO");
         from.parse().expect("a number")..to.parse().expect("a number")
     });
-    run_many(&Options { seeds, mutant })
+    run_many(&Options { seeds, variant })
 }
 
 /// Runs one seed in this process and prints the result.
-fn run_seed(seed: u64, mutant: Option<&str>) -> ExitCode {
-    simulation::enable_mutant(mutant);
+fn run_seed(seed: u64, variant: &Variant) -> ExitCode {
+    simulation::enable_mutant(variant.mutant.as_deref());
     if std::env::var_os("LOG").is_some() {
         log_with_simulated_time();
     }
-    match simulation::run(seed) {
+    match simulation::run(seed, variant.scenario.as_deref()) {
         Ok(report) => {
             println!("{report}");
             ExitCode::SUCCESS
@@ -84,12 +94,15 @@ fn log_with_simulated_time() {
 }
 
 /// Runs a seed in a process of its own. Returns whether it passed, and its output.
-fn run_in_child(seed: u64, mutant: Option<&str>) -> (u64, bool, String) {
+fn run_in_child(seed: u64, variant: &Variant) -> (u64, bool, String) {
     let program = std::env::current_exe().expect("path of this program");
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]);
-    if let Some(mutant) = mutant {
+    if let Some(mutant) = &variant.mutant {
         command.args(["--mutant", mutant]);
+    }
+    if let Some(scenario) = &variant.scenario {
+        command.args(["--scenario", scenario]);
     }
     let output = command.output().expect("run a seed");
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -102,16 +115,16 @@ fn run_in_child(seed: u64, mutant: Option<&str>) -> (u64, bool, String) {
 }
 
 /// Runs a seed on each core, and the next as soon as any has ended. Returns one result for each of `seeds`.
-fn run_on_all_cores(seeds: Vec<u64>, mutant: Option<&str>) -> impl Iterator<Item = (u64, bool, String)> {
+fn run_on_all_cores(seeds: Vec<u64>, variant: &Variant) -> impl Iterator<Item = (u64, bool, String)> {
     let count = seeds.len();
     let todo = Arc::new(Mutex::new(seeds.into_iter()));
     let (results, finished) = mpsc::channel();
     for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
-        let (todo, results, mutant) = (Arc::clone(&todo), results.clone(), mutant.map(str::to_owned));
+        let (todo, results, variant) = (Arc::clone(&todo), results.clone(), variant.clone());
         std::thread::spawn(move || {
             let next = || todo.lock().expect("no panic under the lock").next();
             while let Some(seed) = next() {
-                results.send(run_in_child(seed, mutant.as_deref())).expect("results are read");
+                results.send(run_in_child(seed, &variant)).expect("results are read");
             }
         });
     }
@@ -120,12 +133,12 @@ fn run_on_all_cores(seeds: Vec<u64>, mutant: Option<&str>) -> impl Iterator<Item
 
 fn run_many(options: &Options) -> ExitCode {
     let began = Instant::now();
-    let mutant = options.mutant.as_deref();
+    let mutant = options.variant.mutant.as_deref();
     let repeated = options.seeds.clone().take(usize::try_from(REPEATED).unwrap_or(0));
     let todo: Vec<u64> = options.seeds.clone().chain(repeated).collect();
     let mut seen: std::collections::BTreeMap<u64, String> = std::collections::BTreeMap::new();
     let (mut passed, mut failed, mut same) = (0u64, 0u64, 0u64);
-    for (seed, is_good, text) in run_on_all_cores(todo, mutant) {
+    for (seed, is_good, text) in run_on_all_cores(todo, &options.variant) {
         match seen.get(&seed) {
             Some(first) if *first == text => same += 1,
             // Panic messages contain a thread id, so they differ. The first failure was already printed.

@@ -23,6 +23,7 @@ use platformd::raft::RaftSettings;
 use platformd::transport::Security;
 
 use crate::client;
+use crate::data::{self, Disk};
 use crate::delays::Delays;
 use crate::faults::{Faults, Step};
 use crate::frameworks;
@@ -50,9 +51,9 @@ const CONVERGE_MAX: Step = 60_000;
 const CHECK_EVERY: Step = 20;
 
 /// Longest outage of an agent in runs without replaced tasks. Shorter than `--agent-timeout`.
-const SHORT_OUTAGE: Step = 5_000;
+pub const SHORT_OUTAGE: Step = 5_000;
 /// Longest outage of an agent in runs with replaced tasks.
-const LONG_OUTAGE: Step = 25_000;
+pub const LONG_OUTAGE: Step = 25_000;
 
 /// Enables a deliberate bug that the checks have to find.
 pub fn enable_mutant(mutant: Option<&str>) {
@@ -62,25 +63,35 @@ pub fn enable_mutant(mutant: Option<&str>) {
         Some("no-term-check") => injected_bugs::SKIP_TERM_CHECK.store(true, Ordering::Relaxed),
         Some("no-route-check") => injected_bugs::SKIP_ROUTE_CHECK.store(true, Ordering::Relaxed),
         Some("no-read-check") => injected_bugs::SKIP_READ_CHECK.store(true, Ordering::Relaxed),
+        Some("early-switch") => injected_bugs::SWITCH_EARLY.store(true, Ordering::Relaxed),
+        Some("second-writer") => injected_bugs::SKIP_EXIT_WAIT.store(true, Ordering::Relaxed),
         Some(other) => {
-            panic!("--mutant takes no-fsync, no-term-check, no-route-check or no-read-check, not {other}")
+            let known =
+                "no-fsync, no-term-check, no-route-check, no-read-check, early-switch or second-writer";
+            panic!("--mutant takes {known}, not {other}")
         }
     }
 }
 
 /// A host with an agent and its tasks. The tasks survive restarts of the agent.
 pub struct Machine {
-    name: String,
+    pub name: String,
     pub tasks: Arc<FakeMachine>,
     pub proxy: Arc<SimulatedProxy>,
+    /// With a disk, the agent serves backups and moves of volumes.
+    pub disk: Option<Arc<Disk>>,
     /// View of the current agent process.
     view: Mutex<Option<Arc<AgentView>>>,
 }
 
 impl Machine {
     pub fn new(name: &str) -> Arc<Self> {
+        Self::with_disk(name, None)
+    }
+
+    pub fn with_disk(name: &str, disk: Option<Arc<Disk>>) -> Arc<Self> {
         let (tasks, proxy) = (FakeMachine::new(), SimulatedProxy::new());
-        Arc::new(Self { name: name.to_owned(), tasks, proxy, view: Mutex::default() })
+        Arc::new(Self { name: name.to_owned(), tasks, proxy, disk, view: Mutex::default() })
     }
 
     fn set_view(&self, view: &Arc<AgentView>) {
@@ -99,21 +110,31 @@ pub fn names(prefix: &str, count: usize) -> Vec<String> {
     (1..=count).map(|n| format!("{prefix}{n}")).collect()
 }
 
+/// Each runs a new cluster.
+const SCENARIOS: [&str; 6] = ["apps", "nights", "frameworks", "recovery", "data", "log"];
+
 /// Returns a summary, or the first violation.
-pub fn run(seed: u64) -> Result<String, String> {
-    let summary = with_oracle(|oracle| run_with(seed, oracle))?;
-    let summary = with_oracle(|oracle| {
-        nights::run(seed, oracle).map(|()| format!("{summary}; nights: {}", oracle.summary()))
-    })?;
-    let summary = with_oracle(|oracle| {
-        frameworks::run(seed, oracle)
-            .map(|tasks| format!("{summary}; frameworks: {tasks} tasks, {}", oracle.summary()))
-    })?;
-    let summary = with_oracle(|oracle| {
-        recovery::run(seed, oracle).map(|()| format!("{summary}; recovery: {}", oracle.summary()))
-    })?;
-    // Its faults are the same for all seeds, so a few suffice.
-    Ok(if seed % 10 == 1 { format!("{summary}; log: {} writes", raft_log::run(seed)) } else { summary })
+pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
+    assert!(only.is_none_or(|name| SCENARIOS.contains(&name)), "--scenario takes one of {SCENARIOS:?}");
+    let mut summaries = Vec::new();
+    for scenario in SCENARIOS {
+        // The faults of `log` are the same for all seeds, so a few suffice.
+        if !only.map_or(scenario != "log" || seed % 10 == 1, |name| name == scenario) {
+            continue;
+        }
+        let summary = with_oracle(|oracle| match scenario {
+            "apps" => run_with(seed, oracle),
+            "nights" => nights::run(seed, oracle).map(|()| oracle.summary()),
+            "frameworks" => {
+                frameworks::run(seed, oracle).map(|tasks| format!("{tasks} tasks, {}", oracle.summary()))
+            }
+            "recovery" => recovery::run(seed, oracle).map(|()| oracle.summary()),
+            "data" => data::run(seed, oracle),
+            _ => Ok(format!("{} writes", raft_log::run(seed))),
+        });
+        summaries.push(format!("{scenario}: {}", summary.map_err(|error| format!("{scenario}: {error}"))?));
+    }
+    Ok(summaries.join("; "))
 }
 
 fn with_oracle(run: impl FnOnce(&Oracle) -> Result<String, String>) -> Result<String, String> {
@@ -357,7 +378,7 @@ pub fn add_agent(
         let (machine, masters, clock) = (Arc::clone(&machine), masters.clone(), Arc::clone(&clock));
         SeededRng::scope(host_seed(seed, 100 + n as u64, &boots), async move {
             let data_dir = AgentDataDir::open(Path::new("/data"), &*clock)?;
-            let settings = AgentSettings {
+            let mut settings = AgentSettings {
                 masters,
                 security: Security::off(),
                 hostname: machine.name.clone(),
@@ -382,6 +403,10 @@ pub fn add_agent(
                 stop_tasks_on_shutdown: false,
                 updates_proxy: true,
             };
+            if machine.disk.is_some() {
+                settings.http = format!("{}:{}", machine.name, data::HTTP_PORT);
+                settings.volume_retention = data::RETENTION;
+            }
             let runtime_parts = AgentRuntimeParts {
                 driver: Arc::new(machine.tasks.driver()),
                 ports: None,
@@ -391,6 +416,9 @@ pub fn add_agent(
             };
             let running = agent::start(data_dir, settings, runtime_parts)?;
             machine.set_view(&running.view);
+            if let Some(disk) = &machine.disk {
+                data::serve(&running, &machine.tasks, disk).await?;
+            }
             std::future::pending::<turmoil::Result>().await
         })
     });

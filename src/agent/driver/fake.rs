@@ -130,6 +130,16 @@ impl FakeMachine {
         self.lock().volumes.keys().cloned().collect()
     }
 
+    /// `None` if the volume does not exist.
+    pub fn volume_content(&self, volume: &InstanceId) -> Option<VolumeContent> {
+        self.lock().volumes.get(volume).cloned()
+    }
+
+    /// Creates a volume, as an import does.
+    pub fn add_volume(&self, volume: InstanceId, content: VolumeContent) {
+        self.lock().volumes.insert(volume, content);
+    }
+
     /// Number of starts. More than one is a bug in the agent.
     pub fn starts(&self, task: &TaskId) -> u32 {
         self.lock().starts.get(task).copied().unwrap_or(0)
@@ -182,7 +192,16 @@ impl FakeMachine {
         if let Some(missing) = launch.container.as_ref().filter(|c| inner.missing_images.contains(&c.image)) {
             return Err(DriverError::Refused(format!("image '{}' does not exist", missing.image)));
         }
-        if let Some((instance, _)) = launch.task.parts().filter(|_| launch.has_persistent_volumes()) {
+        for (volume, directory, _) in launch.project_mounts() {
+            let content = inner.volumes.entry(volume.clone()).or_default();
+            content.bytes = VOLUME_BYTES;
+            if let Err(at) = content.paths.binary_search_by(|path| path.as_str().cmp(directory)) {
+                content.paths.insert(at, directory.to_owned());
+            }
+        }
+        // An app cannot have both kinds of volumes.
+        let has_own_volume = launch.has_persistent_volumes() && launch.project_mounts().next().is_none();
+        if has_own_volume && let Some((instance, _)) = launch.task.parts() {
             let persistent = launch.agent_volumes.iter().filter(|it| it.source == VolumeSource::Persistent);
             let paths = persistent.map(|volume| volume.container_path.clone()).collect();
             inner.volumes.insert(instance, VolumeContent { paths, bytes: VOLUME_BYTES });

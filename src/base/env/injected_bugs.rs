@@ -21,6 +21,24 @@ pub static SKIP_ROUTE_CHECK: AtomicBool = AtomicBool::new(false);
 #[cfg(feature = "sim")]
 pub static SKIP_READ_CHECK: AtomicBool = AtomicBool::new(false);
 
+/// A move copies a volume while its tasks still stop, and switches without another copy.
+#[cfg(feature = "sim")]
+pub static SWITCH_EARLY: AtomicBool = AtomicBool::new(false);
+
+/// An agent takes a task for ended once it has sent the signal, so the next writer starts beside it.
+#[cfg(feature = "sim")]
+pub static SKIP_EXIT_WAIT: AtomicBool = AtomicBool::new(false);
+
+#[cfg(feature = "sim")]
+pub fn switches_early() -> bool {
+    SWITCH_EARLY.load(Ordering::Relaxed)
+}
+
+#[cfg(feature = "sim")]
+pub fn skips_exit_wait() -> bool {
+    SKIP_EXIT_WAIT.load(Ordering::Relaxed)
+}
+
 #[cfg(feature = "sim")]
 pub fn skips_read_check() -> bool {
     SKIP_READ_CHECK.load(Ordering::Relaxed)
@@ -58,5 +76,15 @@ pub const fn skips_route_check() -> bool {
 
 #[cfg(not(feature = "sim"))]
 pub const fn skips_read_check() -> bool {
+    false
+}
+
+#[cfg(not(feature = "sim"))]
+pub const fn switches_early() -> bool {
+    false
+}
+
+#[cfg(not(feature = "sim"))]
+pub const fn skips_exit_wait() -> bool {
     false
 }

@@ -12,7 +12,7 @@ use super::background::BackgroundTasks;
 use super::interval::Interval;
 use super::{Controller, ControllerError, LeaderStore};
 use crate::agent_client::{AgentClient, unexpected_output};
-use platformd_base::env::{self, random_uuid};
+use platformd_base::env::{self, injected_bugs, random_uuid};
 use platformd_core::domain::{AgentId, InstanceId, VolumeFailure};
 use platformd_core::planner::volume_moves::next_drain_move;
 use platformd_core::protocol::volume_jobs::{VolumeJobOutput, VolumeJobState};
@@ -144,9 +144,14 @@ impl MoveRunner {
         }
         let volume = &row.volume;
         let copy = InstanceId::new_id(&volume.parse_app().ok_or("invalid volume")?, random_uuid());
+        if injected_bugs::switches_early() {
+            self.copy(row, &copy).await?;
+        }
         let begun = timeout(STEP_TIMEOUT, self.begin_attempt(row, &copy));
         begun.await.map_err(|_| "the tasks of the volume have not stopped")?;
-        self.copy(row, &copy).await?;
+        if !injected_bugs::switches_early() {
+            self.copy(row, &copy).await?;
+        }
         let sent = self.digest(&row.from, &copy).await?;
         if sent != self.digest(&row.to, &copy).await? {
             return Err("the target has received other data than the source has sent".to_owned());
