@@ -1,5 +1,8 @@
 //! Tests that random commands preserve the invariants, and that replicas stay equal.
 
+mod coverage;
+mod data;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -14,6 +17,8 @@ use crate::state::{JobContent, PutJob, StartRun};
 
 /// Random numbers that determine one command: its kind and three parameters.
 type RandomBytes = (u8, u8, u8, u8);
+
+const SEQUENCE_MAX: usize = 120;
 
 const AGENTS: [&str; 3] = ["a1", "a2", "a3"];
 const APPS: [&str; 2] = ["/web", "/team/db"];
@@ -217,41 +222,58 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
     })
 }
 
+/// One replica decodes every entry, and restarts from a snapshot after entry `restart`.
+fn check_replicas(
+    mut state: ClusterState,
+    draw: fn(&ClusterState, RandomBytes) -> Option<Command>,
+    bytes: Vec<RandomBytes>,
+    restart: usize,
+    step: i64,
+) -> Result<(), TestCaseError> {
+    let (mut replica, start) = (state.clone(), state.now.as_millis());
+    for (at, bytes) in bytes.into_iter().enumerate() {
+        let Some(command) = draw(&state, bytes) else { continue };
+        let index = state.index + 1;
+        // The clock of a new leader may be behind.
+        let clock = start + i64::try_from(at).unwrap() * step - i64::from(bytes.3) * 10;
+        let entry = LogEntry { at: Timestamp::from_millis(clock), commands: vec![command] };
+        let before = state.clone();
+        let applied = apply(&mut state, index, &entry);
+        if matches!(entry.commands[0], Command::LaunchTasks { .. }) {
+            for limit in state.quotas.iter().flat_map(|(role, _)| state.role_limits(role)) {
+                let earlier = before.role_usage(limit.role).amount(limit.kind);
+                prop_assert!(limit.used <= limit.limit.max(earlier), "{:?}", limit);
+            }
+        }
+        prop_assert_eq!(broken_invariants(&state), Vec::<String>::new(), "after {:?}", entry);
+        for agent in state.agents.values() {
+            prop_assert!(agent.info.totals.contains(&agent.used), "{:?}", agent);
+        }
+        let read: LogEntry = decode("entry", &encode(&entry)).unwrap();
+        prop_assert_eq!(apply(&mut replica, index, &read), applied);
+        if at == restart {
+            replica = decode("snapshot", &encode(&replica)).unwrap();
+        }
+        prop_assert_eq!(digest(&replica), digest(&state));
+    }
+    prop_assert_eq!(replica, state);
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// One replica decodes every entry, and restarts from a snapshot after entry `restart`.
     #[test]
     fn replicas_stay_consistent_under_random_commands(
-        bytes in proptest::collection::vec(any::<RandomBytes>(), 1..120), restart in 0usize..120, step in 0i64..3_000,
+        bytes in proptest::collection::vec(any::<RandomBytes>(), 1..SEQUENCE_MAX), restart in 0..SEQUENCE_MAX, step in 0i64..3_000,
     ) {
-        let mut state = ClusterState::default();
-        let mut replica = ClusterState::default();
-        for (at, bytes) in bytes.into_iter().enumerate() {
-            let Some(command) = command(&state, bytes) else { continue };
-            let index = state.index + 1;
-            // The clock of a new leader may be behind.
-            let clock = i64::try_from(at).unwrap() * step - i64::from(bytes.3) * 10;
-            let entry = LogEntry { at: Timestamp::from_millis(clock), commands: vec![command] };
-            let before = state.clone();
-            let applied = apply(&mut state, index, &entry);
-            if matches!(entry.commands[0], Command::LaunchTasks { .. }) {
-                for limit in state.quotas.iter().flat_map(|(role, _)| state.role_limits(role)) {
-                    let earlier = before.role_usage(limit.role).amount(limit.kind);
-                    prop_assert!(limit.used <= limit.limit.max(earlier), "{:?}", limit);
-                }
-            }
-            prop_assert_eq!(broken_invariants(&state), Vec::<String>::new(), "after {:?}", entry);
-            for agent in state.agents.values() {
-                prop_assert!(agent.info.totals.contains(&agent.used), "{:?}", agent);
-            }
-            let read: LogEntry = decode("entry", &encode(&entry)).unwrap();
-            prop_assert_eq!(apply(&mut replica, index, &read), applied);
-            if at == restart {
-                replica = decode("snapshot", &encode(&replica)).unwrap();
-            }
-            prop_assert_eq!(digest(&replica), digest(&state));
-        }
-        prop_assert_eq!(replica, state);
+        check_replicas(ClusterState::default(), command, bytes, restart, step)?;
+    }
+
+    #[test]
+    fn replicas_with_data_stay_consistent_under_random_commands(
+        bytes in proptest::collection::vec(any::<RandomBytes>(), 1..SEQUENCE_MAX), restart in 0..SEQUENCE_MAX, step in 0i64..3_000,
+    ) {
+        check_replicas(data::cluster_with_data(), data::command, bytes, restart, step)?;
     }
 }
