@@ -106,6 +106,9 @@ fn restores_over_damaged_directory_and_keeps_it() {
 
 #[test]
 fn recovers_and_backs_up_data_of_earlier_releases() {
+    if !platformd::testkit::has_programs(&["xz"]) {
+        return;
+    }
     for release in ["fcb3dba", "a0f98b4", "b97b1a4", "123edd4"] {
         let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release);
         let dir = tempfile::tempdir().unwrap();

@@ -23,6 +23,9 @@ macro_rules! releases {
         $(mod $module {
             #[test]
             fn opens_data_and_keeps_api() {
+                if !platformd::testkit::has_programs(&["xz"]) {
+                    return;
+                }
                 super::check_data_and_api($release);
             }
 
@@ -33,11 +36,17 @@ macro_rules! releases {
 
             $(#[test]
             fn opens_projects_images_and_settings() {
+                if !platformd::testkit::has_programs(&["xz"]) {
+                    return;
+                }
                 super::$projects::check_projects($release);
             }
 
             #[test]
             fn restores_backups_of_volumes() {
+                if !platformd::testkit::has_programs(&["xz"]) {
+                    return;
+                }
                 super::$projects::check_volume_backups($release);
             })?
         })*
