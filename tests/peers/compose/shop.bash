@@ -52,6 +52,7 @@ under_load() { # under_load COMMAND...
     local load
     /usr/bin/python3 "$fixtures/load.py" 198.51.100.{1,2}:8000 >"$dir/placed" 2>"$dir/load.log" &
     load=$!
+    pids+=("$load")
     wait_for 60 "orders are placed" test -s "$dir/placed"
     "$@"
     kill "$load"
