@@ -144,7 +144,11 @@ impl Problems {
         let lists = &mut *self.0.borrow_mut();
         if lists.warnings.len() < WARNINGS_MAX {
             let shown: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
-            let reason: String = readable_message(error).chars().take(WARNING_REASON_CHARS_MAX).collect();
+            let reason = match error.path.strip_prefix(&format!("{path}/")) {
+                Some(part) => format!("{part}: {}", readable_message(error)),
+                None => readable_message(error).to_owned(),
+            };
+            let reason: String = reason.chars().take(WARNING_REASON_CHARS_MAX).collect();
             lists.warnings.push(format!("invalid field '{shown}' is ignored: {reason}"));
         }
         lists.ignored.insert(path);

@@ -204,14 +204,16 @@ pub(super) fn write(volume: &Volume) -> Value {
     }
 }
 
+/// One wrong option voids all. Otherwise `"pauseSeconds": 0` could stay without the command that makes it safe.
 pub(super) fn read_backup(fields: &mut Fields) -> Option<BackupOptions> {
-    let mut inner = fields.ignore_if_invalid("backup", Fields::object)?;
-    // One by one, so that a mistake in one option does not switch off the others.
-    let enabled = inner.ignore_if_invalid("enabled", Fields::flag);
-    let before = inner.ignore_if_invalid("before", Fields::non_empty_text);
-    let pause = inner
-        .ignore_if_invalid("pauseSeconds", |inner, name| inner.integer(name, 0, BACKUP_PAUSE_SECONDS_MAX));
-    inner.finish();
+    fields.ignore_if_invalid("backup", read_backup_options)
+}
+
+fn read_backup_options(fields: &mut Fields, name: &'static str) -> Option<BackupOptions> {
+    let mut inner = fields.object(name)?;
+    let (enabled, before) = (inner.flag("enabled"), inner.non_empty_text("before"));
+    let pause = inner.integer("pauseSeconds", 0, BACKUP_PAUSE_SECONDS_MAX);
+    inner.finish_strictly();
     let pause = pause.map(|seconds| std::time::Duration::from_secs(seconds.into()));
     Some(BackupOptions { enabled, before, pause })
 }

@@ -38,9 +38,6 @@ fn ignores_invalid_values_with_a_warning() {
     check_ignored("/completion", json!(1), "expected a string");
     check_ignored("/completion", json!("manual"), "expected one of 'allowed', 'required'");
     check_ignored("/backup", json!(true), "expected an object");
-    check_ignored("/backup/enabled", json!("yes"), "expected true or false");
-    check_ignored("/backup/before", json!(["sync"]), "expected a string");
-    check_ignored("/backup/pauseSeconds", json!(86_400), "is too large");
     check_ignored("/upgradeStrategy/canary/minRequests", json!(0), "is too small");
     check_ignored("/healthChecks(2)/command/argv", json!("true"), "expected a list");
     check_ignored("/healthChecks(2)/command/argv", json!(["true"]), "together with 'value'");
@@ -72,11 +69,11 @@ fn ignores_headers_that_a_check_cannot_send() {
 }
 
 #[test]
-fn ignores_unknown_option_of_backup() {
-    let mut app = an_app();
-    app["backup"]["schedule"] = json!("daily");
-    assert_eq!(accept(&app).unwrap(), accept(&an_app()).unwrap());
-    assert_eq!(warnings_about(&app), ["unknown field '/backup/schedule'"]);
+fn ignores_all_options_of_backup_if_one_is_wrong() {
+    check_ignored("/backup", json!({"before": ["dump"], "pauseSeconds": 0}), "before: expected a string");
+    check_ignored("/backup", json!({"befor": "dump", "pauseSeconds": 0}), "befor");
+    check_ignored("/backup", json!({"enabled": "yes"}), "enabled: expected true or false");
+    check_ignored("/backup", json!({"before": "dump", "pauseSeconds": 86_400}), "pauseSeconds: is too large");
 }
 
 #[test]
@@ -91,7 +88,9 @@ fn reports_errors_of_other_fields() {
 fn partial_update_keeps_current_value_of_ignored_field() {
     let current =
         accept(&json!({"cmd": "a", "completion": "allowed", "backup": {"before": "sync"}})).unwrap();
-    let update = decode_update(&json!({"cmd": "b", "completion": 1, "backup": true})).unwrap();
-    assert_eq!(update.warnings.len(), 2);
-    assert_eq!(update.merge(&current).unwrap(), RunSpec { cmd: Some("b".to_owned()), ..current });
+    for backup in [json!(true), json!({"pauseSeconds": "x"})] {
+        let update = decode_update(&json!({"cmd": "b", "completion": 1, "backup": backup})).unwrap();
+        assert_eq!(update.warnings.len(), 2);
+        assert_eq!(update.merge(&current).unwrap(), RunSpec { cmd: Some("b".to_owned()), ..current.clone() });
+    }
 }
