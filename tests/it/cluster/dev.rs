@@ -316,7 +316,9 @@ fn dev_lists_resumed_apps_at_start() {
         text.lines().any(|line| line.starts_with("Try ") && line.ends_with("/a05")),
         "suggests a running app: {text}"
     );
-    assert!(text.lines().count() <= 6, "{text}");
+    // A user without a writable cgroup also gets a warning about that.
+    let lines = text.lines().filter(|line| !line.contains("plain processes run without some limits"));
+    assert!(lines.count() <= 6, "{text}");
     second.signal(Signal::INT);
     assert!(second.wait().success());
 }
