@@ -111,13 +111,14 @@ const CALL: &str = "POST /call HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{
 
 async fn expect_accepted(stream: impl AsyncRead + Unpin, count: usize) {
     let mut lines = BufReader::new(stream).lines();
-    let read_all = async {
-        for _ in 0..count {
+    // The limit is for each response, since their number depends on the buffers of the kernel.
+    for _ in 0..count {
+        let read_one = async {
             assert_eq!(lines.next_line().await.unwrap().unwrap(), "HTTP/1.1 202 Accepted");
             while !lines.next_line().await.unwrap().unwrap().is_empty() {}
-        }
-    };
-    tokio::time::timeout(DEADLINE / 2, read_all).await.expect("a response is held back");
+        };
+        tokio::time::timeout(DEADLINE / 2, read_one).await.expect("a response is held back");
+    }
 }
 
 #[tokio::test]
