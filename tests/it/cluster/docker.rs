@@ -108,8 +108,17 @@ fn moves_tasks_from_agent_with_unavailable_runtime() {
     cluster.add_agent();
     let socket = cluster.dir.path().join("docker.sock");
     let proxy = DockerProxy::start(socket.clone());
+    let next_listing = || {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        proxy.before(("GET", "/containers/json"), move || sender.send(()).unwrap_or_default());
+        receiver
+    };
+    let first_listing = next_listing();
     cluster.docker_socket = Some(socket);
     cluster.add_agent();
+    // Until it has listed its containers, an agent gives up no task, since any may run. Its second search follows the first.
+    first_listing.recv_timeout(crate::spawned::DEADLINE).unwrap();
+    next_listing().recv_timeout(crate::spawned::DEADLINE).unwrap();
     let api = cluster.http[0].clone();
     drop(proxy);
     let container = json!({"type": "DOCKER", "docker": {"image": image.name()},
