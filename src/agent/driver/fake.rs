@@ -140,6 +140,11 @@ impl FakeMachine {
         self.lock().volumes.insert(volume, content);
     }
 
+    /// As the failure of a disk does.
+    pub fn lose_volume(&self, volume: &InstanceId) {
+        self.lock().volumes.remove(volume);
+    }
+
     /// Number of starts. More than one is a bug in the agent.
     pub fn starts(&self, task: &TaskId) -> u32 {
         self.lock().starts.get(task).copied().unwrap_or(0)
@@ -192,6 +197,9 @@ impl FakeMachine {
         if let Some(missing) = launch.container.as_ref().filter(|c| inner.missing_images.contains(&c.image)) {
             return Err(DriverError::Refused(format!("image '{}' does not exist", missing.image)));
         }
+        if let Some(volume) = launch.required_volume.as_ref().filter(|it| !inner.volumes.contains_key(*it)) {
+            return Err(DriverError::Refused(format!("volume {volume} is not on the disk")));
+        }
         for (volume, directory, _) in launch.project_mounts() {
             let content = inner.volumes.entry(volume.clone()).or_default();
             content.bytes = VOLUME_BYTES;
@@ -204,7 +212,7 @@ impl FakeMachine {
         if has_own_volume && let Some((instance, _)) = launch.task.parts() {
             let persistent = launch.agent_volumes.iter().filter(|it| it.source == VolumeSource::Persistent);
             let paths = persistent.map(|volume| volume.container_path.clone()).collect();
-            inner.volumes.insert(instance, VolumeContent { paths, bytes: VOLUME_BYTES });
+            inner.volumes.entry(instance).or_insert(VolumeContent { paths, bytes: 0 }).bytes = VOLUME_BYTES;
         }
         inner.last_pid += 1;
         *inner.starts.entry(launch.task.clone()).or_default() += 1;

@@ -42,6 +42,10 @@ impl VolumeDirs {
     /// Creates missing volumes, and links them into the sandbox or adds them to `launch.mounts`. Errors never contain
     /// the value of a secret.
     pub(super) fn provide(&self, launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String> {
+        if let Some(volume) = launch.required_volume.as_ref().filter(|volume| self.find(volume).is_none()) {
+            let (name, dir) = (volume.short(), self.persistent.display());
+            return Err(format!("volume {name} is no longer in {dir}; check that its disk is mounted"));
+        }
         let owner = owner(launch)?;
         link_key_files(launch, task_dir)?;
         for (at, volume) in launch.agent_volumes.clone().iter().enumerate() {

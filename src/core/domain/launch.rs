@@ -56,6 +56,10 @@ pub struct TaskLaunch {
     /// agents of [`super::Level::INGRESS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub private_ports: Vec<u16>,
+    /// A volume that has had data. If it is not on the disk, the start fails instead of creating it. Sent only to agents of
+    /// [`super::Level::V0_4`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required_volume: Option<super::InstanceId>,
     /// Host ports that are private if the cluster has the setting `trusted-networks`. The task also starts where they
     /// cannot be closed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -125,6 +129,7 @@ impl TaskLaunch {
             reload_index: 0,
             private_ports: Vec::new(),
             guarded_ports: Vec::new(),
+            required_volume: None,
             containers: Vec::new(),
             executor: None,
         }

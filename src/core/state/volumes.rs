@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, InstanceRow};
 use crate::domain::{
-    AgentId, AppId, Goal, InstanceId, Scalar, StoredVolume, Timestamp, VolumeAction, VolumeContent,
-    VolumeStatus,
+    AGENT_VOLUMES_MAX, AgentId, AppId, Goal, InstanceId, Level, Scalar, StoredVolume, Timestamp,
+    VolumeAction, VolumeContent, VolumeStatus,
 };
 
 /// A new estimate of [`VolumeRow::expires_at`] is recorded if it differs by more than this.
@@ -32,6 +32,9 @@ pub struct VolumeRow {
     pub disk: Scalar,
     /// What a user asked for (`PurgeVolumes`, `RenameVolume`).
     pub request: Option<VolumeAction>,
+    /// Whether the agent has stopped reporting a volume that an app has. Never set below [`Level::V0_4`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
 }
 
 /// A volume as users see it.
@@ -61,6 +64,7 @@ impl VolumeRow {
             expires_at: None,
             disk: Scalar::ZERO,
             request: None,
+            is_missing: false,
         }
     }
 
@@ -81,7 +85,7 @@ impl ClusterState {
         rows.map(|(_, row)| &**row).take_while(move |row| row.agent == *agent)
     }
 
-    fn volume_row(&self, agent: &AgentId, instance: &InstanceId) -> Option<&VolumeRow> {
+    pub fn volume_row(&self, agent: &AgentId, instance: &InstanceId) -> Option<&VolumeRow> {
         self.volumes.get(&(agent.clone(), instance.clone())).map(|row| &**row)
     }
 
@@ -182,6 +186,24 @@ impl ClusterState {
     pub(super) fn volumes_after(&self, agent: &AgentId, reported: &[StoredVolume]) -> Vec<VolumeRow> {
         let mut rows: Vec<VolumeRow> =
             reported.iter().map(|volume| self.volume_after(agent, volume)).collect();
+        let lists_all = reported.len() < AGENT_VOLUMES_MAX
+            && self.agents.get(agent).is_some_and(|row| row.info.level >= Level::RECOVERY);
+        if lists_all && self.level() >= Level::V0_4 {
+            // Of the rows with one id, only the first stays, so these remain only if they were not reported.
+            let needed = self.volumes_on(agent).filter(|row| {
+                matches!(
+                    self.volume_status(agent, &row.instance),
+                    VolumeStatus::InUse | VolumeStatus::Stopped
+                )
+            });
+            rows.extend(needed.map(|row| VolumeRow {
+                is_missing: true,
+                has_unknown_task: false,
+                content: None,
+                disk: Scalar::ZERO,
+                ..row.clone()
+            }));
+        }
         // The report may be older than the volume, for which a user may already have asked something.
         rows.extend(
             self.volumes_on(agent).filter(|row| self.instance_on(agent, &row.instance).is_some()).cloned(),
@@ -197,6 +219,7 @@ impl ClusterState {
         let owner = self.instance_on(agent, &volume.instance);
         row.was_claimed |= owner.is_some_and(|owner| owner.has_volumes);
         row.has_unknown_task = volume.has_task && owner.is_none();
+        row.is_missing = false;
         row.content.clone_from(&volume.content);
         row.expires_at = volume.retention_left.map(|left| {
             let estimate = self.now.plus(left);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{images, pod, task_env};
 use platformd_core::domain::{
-    AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
-    LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port,
-    PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+    AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, InstanceId, KeyChangeAction,
+    LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Level, Network,
+    PinnedImages, Port, PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -74,6 +74,7 @@ pub(super) fn launch(
         ports: bindings(spec, ports),
         private_ports: Vec::new(),
         guarded_ports: Vec::new(),
+        required_volume: required_volume(state, row, task, spec),
         health_checks: checks(spec, ports, app_version.spec.pod.is_some()),
         readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace(),
@@ -89,6 +90,22 @@ pub(super) fn launch(
 pub(super) fn reload_index(app_version: &AppVersion) -> u64 {
     let is_signalled = app_version.spec.upgrade.options.on_key_change() == KeyChangeAction::Signal;
     if is_signalled { app_version.keys_index } else { 0 }
+}
+
+/// The state may not know yet that a disk is gone, for example just after a reboot.
+fn required_volume(
+    state: &ClusterState,
+    row: &InstanceRow,
+    task: &TaskRow,
+    spec: &RunSpec,
+) -> Option<InstanceId> {
+    let volume = if row.has_volumes {
+        &row.id
+    } else {
+        spec.project_volumes().next()?;
+        &state.volume_row(&task.agent, &state.project_volume_for(&row.app)?.volume)?.instance
+    };
+    (state.agents.get(&task.agent)?.info.level.min(state.level()) >= Level::V0_4).then(|| volume.clone())
 }
 
 fn process_volumes(spec: &RunSpec) -> Vec<Volume> {
