@@ -1,7 +1,7 @@
 //! Decisions of the planner, and the commands that record them.
 
-use crate::domain::{AppId, DeploymentId, InstanceId, SpecVersion, TaskId};
-use crate::state::{AdvanceRollout, ClusterState, Command};
+use crate::domain::{AgentId, AppId, DeploymentId, InstanceId, SpecVersion, TaskId};
+use crate::state::{AdvanceRollout, ClusterState, Command, RecoveryChange};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Intent {
@@ -38,6 +38,8 @@ pub enum Intent {
     ReplaceLost(Vec<(InstanceId, InstanceId)>),
     /// Hide unreachable instances from the API.
     Expunge(Vec<InstanceId>),
+    /// Note that instances with empty volumes replace these.
+    RecordLoss(Vec<(AgentId, InstanceId)>),
     /// Restore expunged instances whose agent has reconnected.
     RestoreInstances(Vec<InstanceId>),
 }
@@ -74,6 +76,7 @@ impl From<Intent> for Command {
             Intent::MarkInactive(instances) => Self::MarkInactive { instances },
             Intent::ReplaceLost(instances) => Self::ReplaceLost { instances },
             Intent::Expunge(instances) => Self::Expunge { instances },
+            Intent::RecordLoss(volumes) => RecoveryChange::RecordLoss(volumes).into(),
             Intent::RestoreInstances(instances) => Self::RestoreInstances { instances },
         }
     }

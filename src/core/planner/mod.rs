@@ -23,6 +23,7 @@ mod kill_selection;
 mod like;
 mod plan;
 mod reconcile;
+pub mod recoveries;
 mod relocate;
 mod restore;
 mod restored_volumes;

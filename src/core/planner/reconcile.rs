@@ -51,6 +51,8 @@ pub struct Reconciler {
     timeouts: BTreeMap<AppId, Timestamp>,
     /// Apps to check when agents change.
     on_every_agent: BTreeSet<AppId>,
+    /// Apps to check in each pass, because they lack instances until the agent of a volume takes tasks again.
+    awaiting_volumes: Vec<AppId>,
 }
 
 impl Reconciler {
@@ -80,11 +82,19 @@ impl Reconciler {
         for app in &apps {
             self.timeouts.remove(app);
         }
+        apps.extend(self.awaiting_volumes.drain(..));
+        self.awaiting_volumes.extend(apps.iter().filter(|app| awaits_volume(state, app)).cloned());
         let rows = apps.iter().map(|app| (app, state.app_instances(app).collect())).collect();
         let reconciliation = reconcile_rows(state, rows, &mut self.timeouts, now, new_id);
         self.checked = state.clone();
         reconciliation
     }
+}
+
+fn awaits_volume(state: &ClusterState, app: &AppId) -> bool {
+    let counted = || state.app_instances(app).filter(|row| row.is_counted()).count();
+    !state.stopped_with_volumes(app).is_empty()
+        && state.target_count(app).is_some_and(|target| counted() < target as usize)
 }
 
 /// Checks the apps in `rows`, which has all of their instances, and adds their next timeouts to `timeouts`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Intent;
 use super::app_instances::{AppInstances, is_unreachable, serves};
-use crate::domain::{AppId, InstanceId, Timestamp, UnreachableStrategy};
+use crate::domain::{AgentId, AppId, InstanceId, Level, Timestamp, UnreachableStrategy};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
@@ -13,6 +13,7 @@ pub(super) struct UnreachableInstances {
     /// Pairs of a lost instance and its replacement.
     pub(super) replaced: Vec<(InstanceId, InstanceId)>,
     pub(super) expunged: Vec<InstanceId>,
+    lost_volumes: Vec<(AgentId, InstanceId)>,
     pub(super) restored: Vec<InstanceId>,
     pub(super) surplus: Vec<Intent>,
     pub(super) next_check_at: Option<Timestamp>,
@@ -57,6 +58,9 @@ impl UnreachableInstances {
             self.replaced.push((row.id.clone(), new_id(&row.app)));
         } else if self.is_due(since, expunge, now) {
             self.expunged.push(row.id.clone());
+            if row.has_volumes && state.level() >= Level::V0_4 {
+                self.lost_volumes.push((task.agent.clone(), row.id.clone()));
+            }
         } else if !task.inactive && self.is_due(since, inactive, now) {
             self.to_deactivate.push(row.id.clone());
         }
@@ -125,7 +129,9 @@ impl UnreachableInstances {
         }
         let replaced = intent(self.replaced, Intent::ReplaceLost);
         let restored = intent(self.restored, Intent::RestoreInstances);
-        let expunged = intent(self.expunged, Intent::Expunge);
+        let expunged = intent(self.lost_volumes, Intent::RecordLoss)
+            .into_iter()
+            .chain(intent(self.expunged, Intent::Expunge));
         let inactive = intent(self.to_deactivate, Intent::MarkInactive);
         restored.into_iter().chain(self.surplus).chain(replaced).chain(expunged).chain(inactive).collect()
     }

@@ -51,7 +51,8 @@ pub fn plan_backups(
     for (subject, (agent, pause_limit)) in subjects {
         let Some((agent, record)) = agent.zip(backups.records.get(&subject)) else { continue };
         let is_moving = matches!(&subject, BackupSubject::Volume(volume) if state.is_moving(volume));
-        let is_free = agents.len() < RUNNING_MAX && !agents.contains(&agent) && !is_moving;
+        let is_recovered = subject.app().is_some_and(|owner| state.recoveries.running.contains(&owner));
+        let is_free = agents.len() < RUNNING_MAX && !agents.contains(&agent) && !is_moving && !is_recovered;
         let is_wanted =
             || record.is_requested || (!record.is_suspended(pause_limit) && is_due(record, &schedule, now));
         if is_free && is_wanted() && repositories.insert(subject.app()) {

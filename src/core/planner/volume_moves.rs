@@ -20,6 +20,9 @@ pub fn plan_move(
     if state.is_moving(&volume.instance) {
         return Err("the volume is being moved".to_owned());
     }
+    if state.recoveries.running.contains(&volume.app) {
+        return Err("a recovery has to finish first".to_owned());
+    }
     if state.volume_backups.of_volume(&volume.instance).is_some_and(|record| record.running.is_some()) {
         return Err("a backup of the volume has to finish first".to_owned());
     }

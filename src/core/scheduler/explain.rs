@@ -3,6 +3,7 @@
 //! [`explain`] checks every agent for one more instance, with the functions that place instances. Scheduling
 //! cycles do not use it.
 
+mod data;
 mod instances;
 mod placement;
 mod suggestions;
@@ -10,6 +11,7 @@ mod unmet_requirement;
 
 use std::sync::Arc;
 
+pub use self::data::{awaited_volume_notes, describe_backup, lost_volume_note, recovery_advice};
 pub use self::instances::{FailingChecks, InstanceCounts, brake_note};
 pub use self::placement::{AgentScore, PlacedTask};
 pub use self::suggestions::{Remedy, Suggestion};
@@ -172,7 +174,11 @@ pub fn explain(
         } else {
             Vec::new()
         },
-        notes: volume_note.into_iter().chain(instances::notes(state, app, &live, now)).collect(),
+        notes: data::notes(state, app, now)
+            .into_iter()
+            .chain(volume_note)
+            .chain(instances::notes(state, app, &live, now))
+            .collect(),
         brake: brake_note(state, app),
         placed_left_out: (instances.running + instances.starting).saturating_sub(placed.len()),
         placed,

@@ -32,7 +32,8 @@ pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, r
 pub use every_agent::every_agent_targets;
 pub use explain::{
     AgentScore, Explanation, FailingChecks, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask,
-    ReasonSummary, Remedy, Suggestion, UnmetRequirement, brake_note, explain,
+    ReasonSummary, Remedy, Suggestion, UnmetRequirement, awaited_volume_notes, brake_note, describe_backup,
+    explain, lost_volume_note, recovery_advice,
 };
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};

@@ -107,6 +107,9 @@ pub struct ClusterState {
     /// Written by `MoveVolume`.
     #[serde(skip_serializing_if = "super::VolumeMoves::is_empty")]
     pub volume_moves: super::VolumeMoves,
+    /// Written by `ChangeRecovery`.
+    #[serde(skip_serializing_if = "super::Recoveries::is_empty")]
+    pub recoveries: super::Recoveries,
     /// By role (`SetQuota`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub quotas: Table<String, Quota>,

@@ -332,6 +332,9 @@ pub enum Command {
     ChangeBackups(Box<super::BackupChange>),
     /// A step in the move of a volume. Refused when the volume or one of its agents has changed.
     MoveVolume(Box<super::MoveChange>),
+    /// A step in the recovery of a volume, or the record of its loss. Proposed by `service` and `controllers`, from
+    /// [`Level::V0_4`] on.
+    ChangeRecovery(Box<super::RecoveryChange>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -527,6 +530,7 @@ impl Command {
             Self::SetProjectVolume { .. } => "set_project_volume",
             Self::ChangeBackups(_) => "change_backups",
             Self::MoveVolume(_) => "move_volume",
+            Self::ChangeRecovery(_) => "change_recovery",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

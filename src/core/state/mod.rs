@@ -2,6 +2,7 @@
 //!
 //! It is deterministic: the same log gives the same state on every master and in every version.
 
+mod absent_data;
 pub mod apply;
 mod authority;
 mod brake;
@@ -31,6 +32,7 @@ pub mod packed;
 mod project_volumes;
 mod quotas;
 mod receivers;
+mod recoveries;
 pub mod refusal;
 mod requests;
 pub mod rows;
@@ -46,6 +48,7 @@ mod volume_backups;
 mod volume_moves;
 mod volumes;
 
+pub use absent_data::{Absence, LostVolume};
 pub use apply::{Applied, apply};
 pub use authority::AuthorityRow;
 pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};
@@ -71,6 +74,7 @@ pub use kv::{
 pub use project_volumes::ProjectVolume;
 pub use quotas::{QuotaExceeded, RoleLimit};
 pub use receivers::{Notified, ProblemKey, Receiver};
+pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};
 pub use refusal::Refusal;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{

@@ -39,6 +39,7 @@ impl ScopedState {
         let (view, old) = (Arc::make_mut(&mut self.view), &self.source);
         copy_shared_parts(view, &new);
         follow_apps(&self.scope, view, old, &new);
+        follow_recoveries(&self.scope, &mut view.recoveries, &old.recoveries, &new.recoveries);
         follow_frameworks(&self.scope, &mut view.frameworks, &old.frameworks, &new.frameworks);
         follow_deployments(&self.scope, view, old, &new);
         self.source = new;
@@ -107,6 +108,21 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
         view.service_ports = ServicePorts::of(view.all_service_ports());
         view.hosts = super::hosts::HostIndex::of(view);
     }
+}
+
+fn follow_recoveries(
+    scope: &Scope,
+    view: &mut super::Recoveries,
+    old: &super::Recoveries,
+    new: &super::Recoveries,
+) {
+    fn covered<T>(scope: &Scope, owner: &AppId, row: &Arc<T>) -> Option<Arc<T>> {
+        scope.covers_path(owner.as_str()).then(|| Arc::clone(row))
+    }
+    follow(&mut view.running, &old.running, &new.running, |owner, row| covered(scope, owner, row));
+    follow(&mut view.ended, &old.ended, &new.ended, |_, row| covered(scope, &row.owner, row));
+    follow(&mut view.lost, &old.lost, &new.lost, |_, row| covered(scope, &row.owner, row));
+    follow(&mut view.held_apps, &old.held_apps, &new.held_apps, |_, owner| covered(scope, owner, owner));
 }
 
 fn follow_frameworks(scope: &Scope, view: &mut Frameworks, old: &Frameworks, new: &Frameworks) {

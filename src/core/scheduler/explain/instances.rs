@@ -307,10 +307,9 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
         UnreachableStrategy::Disabled if state.is_resident(row) => {
             format!("would have no data, so the app waits for {}. {}", task.hostname, wipe_advice(app, task))
         }
-        _ if state.stays_with_data(row) && !state.is_resident(row) => format!(
-            "would have no data, so the app waits for {}. If that machine is lost, remove its agent with --force",
-            task.hostname
-        ),
+        _ if state.stays_with_data(row) && !state.is_resident(row) => {
+            format!("would have no data, so the app waits for {}", task.hostname)
+        }
         UnreachableStrategy::Disabled => {
             "is never created, because unreachableStrategy is disabled".to_owned()
         }

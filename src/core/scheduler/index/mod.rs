@@ -200,7 +200,7 @@ impl PlacementIndex {
             let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
                 continue;
             };
-            if state.is_moving(id) {
+            if state.is_moving(id) || state.waits_for_data(app_version, Some(row)) {
                 report.add_pending(&row.app, 1);
                 continue;
             }
@@ -266,6 +266,15 @@ impl PlacementIndex {
         if let Some(until) = backoff_until.filter(|until| *until > now) {
             report.check_at(until);
             report.add_pending(id, pending).backing_off_until = Some(until);
+            return false;
+        }
+        if cycle
+            .state
+            .versions
+            .get(&(id.clone(), version))
+            .is_some_and(|it| cycle.state.waits_for_data(it, None))
+        {
+            report.add_pending(id, pending);
             return false;
         }
         let Some(mut demand) = group.demand.take() else { unreachable!("{id} {version:?} has no demand") };

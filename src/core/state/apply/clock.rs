@@ -64,6 +64,9 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
     correct_schedules(state, to);
     correct_runs(state, correction);
     update_rows(&mut state.volume_backups.records, |record| record.correct_times(to));
+    update_rows(&mut state.recoveries.running, |row| row.phase_since = to.min(row.phase_since));
+    update_rows(&mut state.recoveries.ended, |row| row.phase_since = to.min(row.phase_since));
+    update_rows(&mut state.recoveries.lost, |row| row.at = to.min(row.at));
     update_rows(&mut state.agents, |row| {
         if let AgentAvailability::Unreachable { since } = &mut row.availability {
             correction.move_start(since);

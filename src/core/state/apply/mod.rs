@@ -15,6 +15,7 @@ mod instances;
 mod jobs;
 mod owner;
 mod project_volumes;
+mod recoveries;
 mod rollouts;
 mod secrets;
 mod tasks;
@@ -219,6 +220,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             state.change_backups(change).unwrap_or_else(|refusal| record.refuse(refusal));
         }
         Command::MoveVolume(change) => volume_moves::apply(state, change, record),
+        Command::ChangeRecovery(change) => recoveries::apply(state, change, record),
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),
         Command::Expunge { instances } => instances::expunge(state, instances, record),

@@ -43,7 +43,10 @@ pub(super) fn launch_one(
     {
         return Err(stale());
     }
-    if state.awaited_move(instance).is_some() {
+    let own = Some(&**instance).filter(|row| row.has_volumes);
+    if state.awaited_move(instance).is_some()
+        || state.app_version_of(instance).is_some_and(|it| state.waits_for_data(it, own))
+    {
         return Err(stale());
     }
     let returning = instance.returning_task().cloned();

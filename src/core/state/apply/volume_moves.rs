@@ -107,10 +107,15 @@ fn end(state: &mut ClusterState, row: VolumeMove, result: Result<(), String>) {
 }
 
 fn abandon_copy(state: &mut ClusterState, row: &VolumeMove) {
-    let Some(copy) = &row.copy else { return };
+    if let Some(copy) = &row.copy {
+        abandon(state, &row.to, copy, row.epoch);
+    }
+}
+
+/// `epoch` is that in which the copy began: a restored state cannot know whether the switch has happened later.
+pub(super) fn abandon(state: &mut ClusterState, agent: &AgentId, copy: &InstanceId, epoch: u64) {
     let abandoned = &mut state.volume_moves.abandoned;
-    // With the epoch of the move: a restored state cannot know whether the switch has happened later.
-    abandoned.insert((row.to.clone(), copy.clone()), (row.epoch, state.index));
+    abandoned.insert((agent.clone(), copy.clone()), (epoch, state.index));
     let oldest = abandoned.iter().min_by_key(|(_, at)| at.1).map(|(key, _)| key.clone());
     if let Some(oldest) = oldest.filter(|_| abandoned.len() > KEPT_MAX) {
         abandoned.remove(&oldest);

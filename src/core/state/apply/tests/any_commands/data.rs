@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::domain::{BackupPolicy, Blob, Digest, FileContent, KeepRule, StoredVolume, Volume, VolumeContent};
+use crate::planner::recoveries::{RecoveryStep, next_step, plan_starts};
 use crate::planner::volume_backups::plan_backups;
 use crate::planner::volume_moves::plan_move;
 use crate::state::{
-    BackupChange, BackupSubject, MoveChange, ReleaseReason, Sealed, SettingChange, VolumeMove,
+    BackupChange, BackupSubject, MoveChange, Recovery, RecoveryChange, ReleaseReason, Sealed, SettingChange,
+    VolumeMove,
 };
 
 const OWNERS: [&str; 2] = ["/team/db", "/shop"];
@@ -39,6 +41,9 @@ fn report(state: &ClusterState, agent: AgentId, b: u8, c: u8) -> Command {
     let known = state.persistent_volumes(None).into_iter().filter(|volume| volume.agent == agent);
     let mut ids: Vec<InstanceId> = known.map(|volume| volume.instance).collect();
     ids.extend(state.volume_moves.running().filter(|row| row.to == agent).filter_map(|row| row.copy.clone()));
+    ids.extend(
+        state.recoveries.running.values().filter(|row| row.agent == agent).map(|row| row.volume.clone()),
+    );
     match b % 8 {
         0 => drop(ids.pop()),
         1 => ids.extend(new_volume(c, c)),
@@ -85,6 +90,31 @@ fn move_step(state: &ClusterState, a: u8, b: u8, c: u8) -> Option<Command> {
     Some(Command::MoveVolume(Box::new(change)))
 }
 
+/// Mostly the next step of a running recovery.
+fn recovery_step(state: &ClusterState, agent: AgentId, b: u8, c: u8) -> Option<Command> {
+    let present = pick(&state.persistent_volumes(None), c)?;
+    let change = match (state.recoveries.running.values().next(), b % 16) {
+        (_, 0) => RecoveryChange::RecordLoss(vec![(present.agent, present.instance)]),
+        (_, 1) => RecoveryChange::RecordRestore(present.instance),
+        (_, 2 | 3) => plan_starts(state).pop()?,
+        (None, _) => {
+            let volume =
+                InstanceId::new_id(&present.app, uuid::Uuid::from_u128(9_000 + u128::from(state.index)));
+            let backup =
+                crate::domain::Backup { id: "b".into(), at: state.now, volume: volume.clone(), bytes: 1 };
+            let row = Recovery::new(state, present.app, agent, volume, Some(present.instance));
+            RecoveryChange::Start(Box::new(Recovery { backup: Some(backup), ..row }))
+        }
+        (Some(row), 4) => RecoveryChange::TakeOver(row.volume.clone()),
+        (Some(row), _) => match next_step(state, row, state.now) {
+            RecoveryStep::Record(change) => change,
+            RecoveryStep::Download => return Some(report(state, row.agent.clone(), b, c)),
+            _ => RecoveryChange::Switch(row.volume.clone()),
+        },
+    };
+    Some(change.into())
+}
+
 fn backup_step(state: &ClusterState, a: u8, b: u8) -> Option<Command> {
     let subjects: Vec<BackupSubject> =
         state.volume_backups.records.iter().map(|(it, _)| it.clone()).collect();
@@ -125,7 +155,8 @@ pub(super) fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Opt
     let (app, name) = (app_id(pick(&APPS, a)?), format!("image:{}", b % 4));
     Some(match kind % 32 {
         0..=9 => move_step(state, a, b, c)?,
-        10..=13 => report(state, agent, b, c),
+        10 | 11 => recovery_step(state, agent, b, c)?,
+        12 | 13 => report(state, agent, b, c),
         14..=16 => backup_step(state, a, b)?,
         17 if b % 2 == 0 => Command::MoveVolume(Box::new(MoveChange::Drain { agent })),
         17 => volume()

@@ -1,0 +1,116 @@
+//! Decides the next step of a recovery, and when the apps of a restored volume start again.
+
+use std::time::Duration;
+
+use crate::domain::{AppId, AppVersion, InstanceId, Timestamp};
+use crate::state::{ClusterState, Recovery, RecoveryChange, RecoveryPhase};
+
+/// Longest wait for the tasks of the replaced volume to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecoveryStep {
+    Wait,
+    Download,
+    /// Record [`RecoveryChange::TakeOver`] if the agent answers, since the apps then wait for it.
+    CheckAgent,
+    /// Record [`RecoveryChange::Switch`] once the agent has moved the directories of this volume.
+    TakeOver(InstanceId),
+    Record(RecoveryChange),
+}
+
+pub fn next_step(state: &ClusterState, row: &Recovery, now: Timestamp) -> RecoveryStep {
+    let fail = |reason| RecoveryStep::Record(row.fail(reason));
+    if let Some(reason) = state.recovery_obstacle(row) {
+        return fail(reason);
+    }
+    let Some(content) = state.persistent_volume(&row.agent, &row.volume).and_then(|it| it.content) else {
+        return RecoveryStep::Download;
+    };
+    let replaced = state.replaced_volume(row);
+    if row.phase == RecoveryPhase::Downloading {
+        let backups = replaced.and_then(|it| state.volume_backups.of_volume(&it.instance));
+        // The apps would be down until that backup has ended.
+        let is_backed_up =
+            backups.is_some_and(|it| it.running.is_some()) && row.backup.is_some() && !row.was_absent;
+        return match check_directories(state, row, &content.paths) {
+            Err(reason) => fail(reason),
+            Ok(()) if is_backed_up => RecoveryStep::Wait,
+            Ok(()) => RecoveryStep::Record(RecoveryChange::Stop(row.volume.clone())),
+        };
+    }
+    if !state.is_replaced_unused(row) {
+        let is_late = row.phase == RecoveryPhase::Stopping && now.since(row.phase_since) > STOP_TIMEOUT;
+        return if is_late {
+            fail("the tasks of the volume have not stopped".to_owned())
+        } else {
+            RecoveryStep::Wait
+        };
+    }
+    if let Some(replaced) = replaced {
+        if row.phase == RecoveryPhase::TakingOver {
+            return RecoveryStep::TakeOver(replaced.instance);
+        }
+        let may_have_others =
+            replaced.content.is_none_or(|it| it.paths.iter().any(|name| !content.paths.contains(name)));
+        if may_have_others && state.can_take_over(row) {
+            return RecoveryStep::CheckAgent;
+        }
+    }
+    RecoveryStep::Record(RecoveryChange::Switch(row.volume.clone()))
+}
+
+/// Apps that find none of their directories in the backup would start without the data.
+fn check_directories(state: &ClusterState, row: &Recovery, found: &[String]) -> Result<(), String> {
+    let mounted = state.mounted_directories(&row.owner);
+    if row.backup.is_none() || mounted.is_empty() || found.iter().any(|name| mounted.contains(name.as_str()))
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "the backup has the directories {}, but {} mounts {}; choose another with --backup",
+        found.join(", "),
+        row.owner,
+        Vec::from_iter(mounted).join(", ")
+    ))
+}
+
+/// The app that must serve or finish before a held one starts.
+pub fn awaited_app<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a AppId> {
+    let (owner, held) = state.recoveries.held_apps.get(app).zip(state.current(app))?;
+    let mut servers = state.apps_of_volume(owner);
+    servers.retain(|it| !it.is_migration());
+    let is_stopped = |it: &AppVersion| it.spec.instances == 0;
+    if held.is_migration() && !servers.is_empty() && servers.iter().all(|it| is_stopped(it)) {
+        return servers.first().map(|it| &it.app);
+    }
+    let is_ready = |it: &AppVersion| {
+        let counted = || state.app_instances(&it.app).filter(|row| row.is_counted());
+        let needs_all = it.is_migration() || it.app == **owner;
+        // An earlier version has finished on the replaced data.
+        let serves = |row| state.serves(row) && !(it.is_migration() && state.is_outdated(row));
+        !state.recoveries.held_apps.contains(&it.app)
+            && counted().any(serves)
+            && (!needs_all || counted().all(serves))
+    };
+    let dependencies =
+        held.spec.dependencies.iter().filter_map(|id| state.current(state.apps.key(id.as_str())?));
+    let mut members = dependencies.filter(|it| it.app.parent() == app.parent());
+    members.find(|it| !is_stopped(it) && !is_ready(it)).map(|it| &it.app)
+}
+
+/// Releases the held apps whose turn has come, and forgets losses that concern no app any more.
+pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
+    let held = state.recoveries.held_apps.iter().map(|(app, _)| app);
+    let released: Vec<AppId> = held.filter(|app| awaited_app(state, app).is_none()).cloned().collect();
+    let ended = state.recoveries.lost.values().filter(|row| {
+        let has_returned =
+            state.instances.get(&row.volume).is_some_and(|it| it.is_counted() && it.has_volumes);
+        // A deleted project gets its empty volume back with the next deployment.
+        has_returned
+            || (state.apps_of_volume(&row.owner).is_empty() && !state.project_volumes.contains(&row.owner))
+    });
+    let ended: Vec<InstanceId> = ended.map(|row| row.volume.clone()).collect();
+    let release = (!released.is_empty()).then_some(RecoveryChange::Release(released));
+    release.into_iter().chain((!ended.is_empty()).then_some(RecoveryChange::ForgetLoss(ended))).collect()
+}

@@ -1,0 +1,118 @@
+//! Volumes that their apps cannot use now, and those that were given up.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AgentAvailability, ClusterState, InstanceRow, PersistentVolume};
+use crate::domain::{AgentId, AppId, Backup, Goal, InstanceId, Timestamp, UnreachableStrategy, VolumeStatus};
+
+/// Why the data of a volume is not there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    AgentUnreachable,
+    /// Its agent is connected, and no longer has the directory.
+    NotOnDisk,
+}
+
+/// A volume without which its app was allowed to start. It is kept until an admin restores the data or accepts the loss.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostVolume {
+    pub volume: InstanceId,
+    /// The app or project.
+    pub owner: AppId,
+    pub hostname: String,
+    pub at: Timestamp,
+    /// See [`ClusterState::newest_backup`].
+    pub backup: Option<Backup>,
+}
+
+impl LostVolume {
+    /// The ids under which its data was backed up.
+    fn series(&self) -> impl Iterator<Item = &InstanceId> {
+        self.backup.iter().map(|backup| &backup.volume).chain([&self.volume])
+    }
+}
+
+impl ClusterState {
+    pub fn absence(&self, agent: &AgentId, volume: &InstanceId) -> Option<Absence> {
+        if !self.is_registered(agent) {
+            return Some(Absence::AgentUnreachable);
+        }
+        self.volume_row(agent, volume).filter(|row| row.is_missing).map(|_| Absence::NotOnDisk)
+    }
+
+    pub(crate) fn is_registered(&self, agent: &AgentId) -> bool {
+        self.agents.get(agent).is_some_and(|row| row.availability == AgentAvailability::Registered)
+    }
+
+    /// The host name of an agent, or its id if it was removed.
+    pub fn agent_name<'a>(&'a self, agent: &'a AgentId) -> &'a str {
+        self.agents.get(agent).map_or(agent.as_str(), |row| &row.info.hostname)
+    }
+
+    /// The volumes with which an app or a project runs, or would start. Omits those of instances that were replaced after
+    /// their `relaunchEscalationTimeoutSeconds`.
+    pub fn current_volumes(&self, owner: &AppId) -> Vec<PersistentVolume> {
+        let is_replaced = |id: &InstanceId| {
+            self.instances.get(id).is_some_and(|row| row.expunged && row.goal == Goal::Running)
+        };
+        let mut volumes = self.persistent_volumes(Some(owner));
+        volumes.retain(|it| {
+            matches!(it.status, VolumeStatus::InUse | VolumeStatus::Stopped) && !is_replaced(&it.instance)
+        });
+        volumes
+    }
+
+    pub fn lost_volumes<'a>(&'a self, owner: &'a AppId) -> impl Iterator<Item = &'a LostVolume> {
+        self.recoveries.lost.values().map(|row| &**row).filter(move |row| row.owner == *owner)
+    }
+
+    /// The ids of the volumes of `owner` that are lost or absent.
+    pub fn volumes_to_recover(&self, owner: &AppId) -> Vec<InstanceId> {
+        let current = self.current_volumes(owner).into_iter();
+        let absent = current.filter(|it| {
+            self.absence(&it.agent, &it.instance).is_some() && !self.recoveries.lost.contains(&it.instance)
+        });
+        self.lost_volumes(owner).map(|row| row.volume.clone()).chain(absent.map(|it| it.instance)).collect()
+    }
+
+    /// The stopped instances whose volumes a scale-up must use before it creates empty ones, even if it has to wait for them.
+    pub fn stopped_with_volumes<'a>(&'a self, app: &'a AppId) -> Vec<&'a InstanceRow> {
+        let Some(current) = self.current(app).filter(|current| current.spec.is_resident()) else {
+            return Vec::new();
+        };
+        let waits_for_lost_agent = current.spec.unreachable_strategy() == UnreachableStrategy::Disabled;
+        let is_awaited = |row: &&InstanceRow| {
+            let has_agent = row.task.as_ref().is_some_and(|task| self.is_registered(&task.agent));
+            row.has_volumes
+                && row.goal != Goal::Running
+                && self.has_app(row)
+                && (has_agent || waits_for_lost_agent)
+        };
+        self.app_instances(app).filter(is_awaited).collect()
+    }
+
+    /// The volumes whose backups must not expire by their age: those that exist, and those that are lost.
+    pub fn protected_series(&self, owner: &AppId) -> Vec<InstanceId> {
+        let existing = self.persistent_volumes(Some(owner)).into_iter().map(|it| it.instance);
+        existing.chain(self.lost_volumes(owner).flat_map(LostVolume::series).cloned()).collect()
+    }
+
+    pub fn is_of_lost_volume(&self, backup: &Backup) -> bool {
+        self.recoveries.lost.values().flat_map(|row| row.series()).any(|volume| *volume == backup.volume)
+    }
+
+    /// The newest backup with the data of a volume, as far as the state knows. It may be of the id that the volume had before
+    /// a move, or be the one from which it was recovered.
+    pub fn newest_backup(&self, volume: &InstanceId) -> Option<&Backup> {
+        if let Some((_, completed)) =
+            self.volume_backups.of_volume(volume).and_then(|it| it.complete.as_ref())
+        {
+            return Some(&completed.backup);
+        }
+        if let Some(lost) = self.recoveries.lost.get(volume) {
+            return lost.backup.as_ref();
+        }
+        let recovery = self.recoveries.ended.get(volume)?;
+        recovery.backup.as_ref().filter(|backup| backup.volume.uuid(&recovery.owner).is_some())
+    }
+}
