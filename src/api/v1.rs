@@ -31,6 +31,7 @@ mod prometheus;
 mod quotas;
 pub(super) mod rebalance;
 mod receivers;
+mod recoveries;
 pub(super) mod resilience;
 pub(super) mod routes;
 mod secrets;

@@ -3,6 +3,7 @@
 mod backup;
 mod restic;
 mod restore;
+mod take_over;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub(crate) use self::restic::find_program as find_restic;
 use self::restic::{Call, MARKER_FILE, Restic, Snapshot};
@@ -28,6 +29,10 @@ const JOBS_MAX: usize = 256;
 
 /// Longest wait for the end of a job, before the leader hears that it runs.
 const POLL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Longest wait for the tasks and the backup of a volume to end, before its directories are taken over.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Begins the name of a directory beside the volumes that is being deleted.
 const DISCARDED: &str = ".discarded-";
@@ -115,23 +120,49 @@ impl VolumeJobs {
                 let _turn = self.backing_up.lock().await;
                 VolumeJobOutput::BackedUp(backup::run(self, id, &job).await?)
             }
-            VolumeJob::Restore { store, app, backup, volume } => {
+            VolumeJob::Restore { store, app, backup, volume, only } => {
                 let _turn = self.restoring.lock().await;
                 let dir = self.volumes_dir()?.join(volume.as_str());
                 if volume.parse_app().is_none() || dir.exists() {
                     return Err(format!("cannot create volume {volume}").into());
                 }
-                restore::run(&Restic::new(&store, Some(&app), &self.data_dir).await?, &app, &backup, &dir)
-                    .await?;
+                restore::run(
+                    &Restic::new(&store, Some(&app), &self.data_dir).await?,
+                    &app,
+                    &backup,
+                    &only,
+                    &dir,
+                )
+                .await?;
                 tracing::info!(%volume, backup, "restored volume from backup");
                 self.view.volumes_changed.notify_one();
                 VolumeJobOutput::Nothing
+            }
+            VolumeJob::TakeOver { from, to } => {
+                self.take_over(&from, &to).await.map(|()| VolumeJobOutput::Nothing)?
             }
             VolumeJob::Measure { volume } => {
                 let dir = self.volume_dir(&volume)?;
                 VolumeJobOutput::Measured(env::blocking(move || measure(&dir)).await)
             }
         })
+    }
+
+    async fn take_over(&self, from: &InstanceId, to: &InstanceId) -> Result<(), String> {
+        let unused = async {
+            while self.view.is_volume_used(from) || self.view.holds.is_read(from) {
+                sleep(UNUSED_CHECK_INTERVAL).await;
+            }
+        };
+        timeout(UNUSED_TIMEOUT, unused)
+            .await
+            .map_err(|_| format!("volume {} is still in use", from.short()))?;
+        let target = self.volume_dir(to)?;
+        // A volume has no directory until its first task has started.
+        let Ok(source) = self.volume_dir(from) else { return Ok(()) };
+        let result = env::blocking(move || take_over::run(&source, &target)).await;
+        self.view.volumes_changed.notify_one();
+        result
     }
 
     async fn open(&self, store: &BackupStore, write: bool) -> Result<(), String> {

@@ -15,8 +15,14 @@ use platformd_core::domain::{AppId, VOLUME_PATHS_MAX, format_size};
 /// Beside the volumes, the directory of an unfinished restore.
 pub(super) const STAGING: &str = ".restore";
 
-/// Only one restore may run per parent of `dir`.
-pub(super) async fn run(restic: &Restic<'_>, app: &AppId, id: &str, dir: &Path) -> Result<(), String> {
+/// Restores the directories in `only`, or all if it is empty. Only one restore may run per parent of `dir`.
+pub(super) async fn run(
+    restic: &Restic<'_>,
+    app: &AppId,
+    id: &str,
+    only: &[String],
+    dir: &Path,
+) -> Result<(), String> {
     let snapshots = restic.snapshots().await?.unwrap_or_default();
     let found: Vec<_> =
         snapshots.iter().filter_map(Snapshot::backup).filter(|it| it.id.starts_with(id)).collect();
@@ -38,9 +44,13 @@ pub(super) async fn run(restic: &Restic<'_>, app: &AppId, id: &str, dir: &Path) 
             return Err(format!("the backup has {needed}, and the disk {free} free; choose another agent"));
         }
         // Without a lock, it works beside a backup, and after one that has left its lock behind.
-        restic
-            .run(&["restore", "--no-lock", "--verify", "--target", target, &backup.id], Call::default())
-            .await?;
+        let mut arguments = vec!["restore", "--no-lock", "--verify", "--target", target, &backup.id];
+        let includes: Vec<String> = only.iter().map(|name| format!("--include=/{name}")).collect();
+        arguments.extend(includes.iter().map(String::as_str));
+        restic.run(&arguments, Call::default()).await?;
+        if let Some(lacking) = only.iter().find(|name| !staging.join(name).is_dir()) {
+            return Err(format!("the backup has no directory '{lacking}'; choose another with --backup"));
+        }
         let (staging, dir) = (staging.clone(), dir.to_owned());
         env::blocking(move || finish(&staging, &dir)).await.map_err(|error| error.to_string())
     };

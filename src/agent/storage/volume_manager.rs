@@ -14,7 +14,9 @@ use tokio::time::Instant;
 use super::checksummed_file;
 use crate::driver::TaskDriver;
 use platformd_base::env::{self, fs};
-use platformd_core::domain::{AGENT_VOLUMES_MAX, InstanceId, StoredVolume, VolumeAction, VolumeContent};
+use platformd_core::domain::{
+    AGENT_VOLUMES_MAX, InstanceId, StoredVolume, VOLUME_PATHS_MAX, VolumeAction, VolumeContent,
+};
 
 /// In the data directory: for how long each released volume has been retained.
 const RETENTION_FILE: &str = "retained-volumes";
@@ -59,6 +61,13 @@ impl VolumeManager {
         self.retained.retain(|instance, _| is_unused(instance));
         // An empty volume counts as deleted, so that result is never reused.
         self.measured.retain(|instance, content| is_unused(instance) && content.bytes > 0);
+        // A restore moves directories from one volume into another.
+        if let Some(dir) = self.driver.volumes_dir() {
+            self.measured.retain(|instance, content| {
+                let entries = std::fs::read_dir(dir.join(instance.as_str()));
+                entries.map_or(0, |it| it.take(VOLUME_PATHS_MAX).count()) == content.paths.len()
+            });
+        }
         let mut volumes = Vec::new();
         for instance in all.iter().take(AGENT_VOLUMES_MAX) {
             let has_task = with_tasks.contains(instance);

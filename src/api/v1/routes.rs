@@ -9,8 +9,8 @@ use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
 use crate::v1::{
-    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, settings,
-    volume_backups, volume_moves, volumes,
+    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, recoveries, secrets,
+    settings, volume_backups, volume_moves, volumes,
 };
 use platformd_core::api_types::volumes::TAR;
 
@@ -407,6 +407,24 @@ pub(crate) fn all() -> Vec<Route> {
         route("POST /v1/volume-backups", Admin, volume_backups::start, "Back up volumes now")
             .body("BackupRequest")
             .ok("VolumeList"),
+        route("POST /v1/volume-recoveries", Admin, recoveries::start, "Replace a volume with its backup")
+            .parameter("dryRun", FLAG, "Only choose the backup and the agent")
+            .body("RecoveryRequest")
+            .ok("Recovery"),
+        route("DELETE /v1/volume-recoveries", Admin, recoveries::cancel, "Cancel a recovery")
+            .parameter("name", STRING, "The app or project")
+            .ok("Recovery"),
+        route("GET /v1/volume-recoveries/{volume}", Admin, recoveries::show, "Show a recovery")
+            .query("stale")
+            .ok("Recovery"),
+        route(
+            "DELETE /v1/lost-volumes",
+            Admin,
+            recoveries::accept_loss,
+            "Accept that an app has started empty",
+        )
+        .parameter("name", STRING, "The app or project, or one of its lost volumes")
+        .ok("AcceptedLoss"),
         route(
             "POST /v1/volume-restores",
             Admin,

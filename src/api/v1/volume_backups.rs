@@ -13,18 +13,17 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
 use platformd_base::env::random_uuid;
+use platformd_core::api_types::recoveries::LATEST_BACKUP;
 use platformd_core::api_types::volume_backups::{
     BackupInfo, BackupList, BackupRequest, BackupRestore, BackupRestoreRequest, BackupTarget,
     BackupTargetRequest,
 };
 use platformd_core::api_types::volumes::VolumeList;
-use platformd_core::domain::{AgentId, AppId, BackupStore, InstanceId};
+use platformd_core::domain::{AgentId, AppId, Backup, BackupStore, InstanceId};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{AgentRow, ClusterState};
 use platformd_master::agent_client::unexpected_output;
-use platformd_master::service::{
-    RestoreMode, check_restore, choose_restore_agent, find_agent, find_volume, volume_owner,
-};
+use platformd_master::service::{BackupSeries, check_restore, find_agent, restore_agent, volume_owner};
 
 /// The limits of the steps of a check, which together stay below that of a request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -162,14 +161,27 @@ pub(super) async fn start(
 /// Asks the repository, so the app need not exist.
 pub(super) async fn list(State(context): State<Context>, query: Query) -> Result<Json<BackupList>, ApiError> {
     let state = context.service.state_for_volume_jobs().await?;
-    let store = context.service.backup_store(&state)?;
+    context.service.backup_store(&state)?;
     let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
     let agent = state.store_agents().first().ok_or_else(no_agent)?.info.id.clone();
-    let job = VolumeJob::List { store, app: volume_owner(&state, app) };
-    match context.agents().run_briefly(&agent, job, LIST_TIMEOUT).await {
-        Ok(VolumeJobOutput::Listed(backups)) => {
-            Ok(Json(BackupList { backups: backups.iter().map(BackupInfo::of).collect() }))
-        }
+    let backups = list_on(&context, &state, &agent, volume_owner(&state, app)).await?;
+    let describe = |backup: &Backup| BackupInfo {
+        is_of_lost_volume: state.is_of_lost_volume(backup),
+        ..BackupInfo::of(backup)
+    };
+    Ok(Json(BackupList { backups: backups.iter().map(describe).collect() }))
+}
+
+/// Oldest first.
+pub(super) async fn list_on(
+    context: &Context,
+    state: &ClusterState,
+    agent: &AgentId,
+    app: AppId,
+) -> Result<Vec<Backup>, ApiError> {
+    let job = VolumeJob::List { store: context.service.backup_store(state)?, app };
+    match context.agents().run_briefly(agent, job, LIST_TIMEOUT).await {
+        Ok(VolumeJobOutput::Listed(backups)) => Ok(backups),
         Ok(_) => Err(ApiError::new(StatusCode::CONFLICT, unexpected_output().message)),
         Err(why) => Err(ApiError::new(StatusCode::CONFLICT, format!("Cannot list the backups {why}"))),
     }
@@ -182,9 +194,9 @@ pub(super) async fn start_restore(
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<BackupRestore>, ApiError> {
     let request: BackupRestoreRequest = decode(&bytes)?;
-    if !BACKUP_ID_CHARS.contains(&request.backup.len())
-        || !request.backup.bytes().all(|it| it.is_ascii_hexdigit())
-    {
+    let mut backup = request.backup;
+    let is_id = BACKUP_ID_CHARS.contains(&backup.len()) && backup.bytes().all(|it| it.is_ascii_hexdigit());
+    if !is_id && backup != LATEST_BACKUP {
         return Err(bad_request("Invalid backup; expected an id from 'platformd volumes backups'"));
     }
     let state = context.service.state_for_volume_jobs().await?;
@@ -197,30 +209,13 @@ pub(super) async fn start_restore(
     let agent = restore_agent(&state, request.agent.as_deref(), &app, &mode)?;
     check_restore(&state, &agent, &app, &mode)?;
     let volume = InstanceId::new_id(&app, random_uuid());
-    let job = VolumeJob::Restore { store, app: from, backup: request.backup, volume: volume.clone() };
+    if !is_id {
+        let listed = list_on(&context, &state, &agent, from.clone()).await?;
+        backup = BackupSeries::find(&state, from.as_str())?.choose(&state, &listed, Some(LATEST_BACKUP))?.id;
+    }
+    let job = VolumeJob::Restore { store, app: from, backup, volume: volume.clone(), only: Vec::new() };
     let job = context.agents().start_job(&agent, volume.as_str(), &job).await?;
     Ok(Json(describe_restore(&context, agent, volume, job)))
-}
-
-/// By default the agent of the replaced volume, or else one that suits the app.
-fn restore_agent(
-    state: &ClusterState,
-    name: Option<&str>,
-    app: &AppId,
-    mode: &RestoreMode,
-) -> Result<AgentId, ApiError> {
-    if let Some(name) = name {
-        return Ok(find_agent(state, name)?);
-    }
-    if let RestoreMode::Replace(replaced) = mode {
-        let agent = find_volume(state, replaced)?.agent;
-        if state.agents.get(&agent).is_some_and(|row| row.can_run_tasks()) && !state.drains.contains(&agent) {
-            return Ok(agent);
-        }
-    }
-    let unsuited =
-        || ApiError::new(StatusCode::CONFLICT, format!("No agent suits {app} now; choose one with --agent"));
-    choose_restore_agent(state, app).cloned().ok_or_else(unsuited)
 }
 
 pub(super) async fn show_restore(

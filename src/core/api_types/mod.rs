@@ -25,6 +25,7 @@ pub mod notifications;
 pub mod outcome;
 pub mod progress;
 pub mod quotas;
+pub mod recoveries;
 pub mod secrets;
 pub mod settings;
 pub mod status;

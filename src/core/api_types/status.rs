@@ -179,6 +179,10 @@ problem_codes! {
     /// A run of a job is on an unreachable agent.
     RunUnreachable = "run_unreachable",
     BrakeOn = "brake_on",
+    /// An app or a project waits for a volume that is not on the disk, or whose agent is unreachable or takes no tasks.
+    VolumeUnavailable = "volume_unavailable",
+    /// A volume was given up, so that its app or project starts empty.
+    VolumeLost = "volume_lost",
     BackupFailing = "backup_failing",
     /// The latest backup of a volume, or of the state to the same target, has failed.
     VolumeBackupFailing = "volume_backup_failing",

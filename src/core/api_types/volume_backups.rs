@@ -55,6 +55,9 @@ pub struct BackupInfo {
     pub at: String,
     pub volume: InstanceId,
     pub bytes: u64,
+    /// In a list: its volume was given up, so later backups may be of an empty one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_lost_volume: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

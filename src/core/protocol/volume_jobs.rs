@@ -33,9 +33,17 @@ pub enum VolumeJob {
         app: AppId,
         backup: String,
         volume: InstanceId,
+        /// The directories to restore; all if it is empty. Sent only to agents of level 7, like `TakeOver`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        only: Vec<String>,
     },
     Measure {
         volume: InstanceId,
+    },
+    /// Moves the directories that the volume `to` lacks into it.
+    TakeOver {
+        from: InstanceId,
+        to: InstanceId,
     },
 }
 
@@ -46,7 +54,7 @@ pub struct BackupJob {
     pub volume: InstanceId,
     pub source: BackupSource,
     pub keep: KeepRule,
-    /// The volumes of this repository that still exist. The backups of others expire by their age.
+    /// The volumes of this repository that still exist, or are lost and not yet recovered. The backups of others expire by their age.
     pub existing: Vec<InstanceId>,
     /// The leader's time.
     pub now: Timestamp,

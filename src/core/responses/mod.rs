@@ -5,6 +5,7 @@ pub mod brake;
 pub mod explain;
 pub mod failure;
 pub mod jobs;
+mod recoveries;
 pub mod rollout;
 mod rollout_progress;
 mod volume_backups;

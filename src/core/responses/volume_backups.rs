@@ -8,7 +8,13 @@ use crate::state::{BackupRecord, BackupSubject, ClusterState, PersistentVolume, 
 impl BackupInfo {
     pub fn of(backup: &Backup) -> Self {
         let Backup { at, volume, bytes, .. } = backup;
-        Self { id: backup.short_id().to_owned(), at: at.to_string(), volume: volume.clone(), bytes: *bytes }
+        Self {
+            id: backup.short_id().to_owned(),
+            at: at.to_string(),
+            volume: volume.clone(),
+            bytes: *bytes,
+            is_of_lost_volume: false,
+        }
     }
 }
 

@@ -26,6 +26,7 @@ use super::jobs::Jobs;
 use super::level::{LevelRaiser, MemberLevels};
 use super::measuring::Measuring;
 use super::notifier::Notifier;
+use super::recoveries::Recoveries;
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
 use super::sessions::Sessions;
@@ -209,6 +210,9 @@ impl ControllerManager {
                     VolumeBackups::new(store, Arc::clone(service), agents.clone(), Arc::clone(encoder))
                 }),
                 ControllerSlot::new(store(), |store| VolumeMoves::new(store, agents.clone())),
+                ControllerSlot::new(store(), |store| {
+                    Recoveries::new(store, Arc::clone(service), agents.clone())
+                }),
                 ControllerSlot::new(store(), |store| {
                     AgentAddresses::new(store, agents.clone(), unreached_agents.clone())
                 }),

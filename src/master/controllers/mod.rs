@@ -25,6 +25,7 @@ mod manager;
 mod measuring;
 mod notifier;
 mod pending_burst;
+mod recoveries;
 mod run_controller;
 mod scheduling;
 mod sessions;

@@ -123,8 +123,7 @@ impl BackupRunner {
             BackupSubject::Volume(id) => {
                 let volume = state.persistent_volume(agent, id).ok_or("the volume does not exist")?;
                 let plan = state.backup_plan(&volume).ok_or("no app has the volume")?;
-                let existing =
-                    state.persistent_volumes(Some(&volume.app)).into_iter().map(|it| it.instance).collect();
+                let existing = state.protected_series(&volume.app);
                 (id.clone(), BackupSource::Volume { app: volume.app, plan }, existing)
             }
             BackupSubject::Cluster => {

@@ -1,6 +1,6 @@
 //! Starts and ends drains of agents, and reports their progress and what blocks them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
@@ -8,10 +8,13 @@ use platformd_core::domain::{
     AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
 };
 use platformd_core::planner::volume_moves::plan_drain_move;
-use platformd_core::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
+use platformd_core::scheduler::{
+    Explanation, IneligibleAgents, IneligibleReason, agent_status, explain, recovery_advice,
+};
 use platformd_core::state::joins::JoinCommand;
 use platformd_core::state::{
-    AgentAvailability, AgentRow, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow,
+    AgentAvailability, AgentRow, ClusterState, Command, DrainRow, InstanceRow, PersistentVolume,
+    RecoveryChange, Refusal, TaskRow,
 };
 
 /// Maximum number of apps per response that get a reason why they cannot move. Each reason requires a check of all
@@ -114,6 +117,8 @@ impl ClusterService {
             view.agents.get(&agent).filter(|row| row.availability == AgentAvailability::Registered);
         let has_stopped = matches!(ineligible_agents.get(&agent), Some(IneligibleReason::Closed { .. }));
         let has_key = view.joins.public_key(&agent).is_some();
+        let volumes = volumes_of_apps(&view, &agent);
+        let data_advice = advise_on_data(&view, &volumes, Timestamp::from_millis(self.clock.now_millis()));
         let in_service_error = || {
             let advice = match has_key {
                 true => {
@@ -123,7 +128,7 @@ impl ClusterService {
                     "stop it. If its machine is lost, wait until 'platformd agents list' shows it as unreachable"
                 }
             };
-            ServiceError::Conflict(format!("agent '{name}' is still in service; {advice}"))
+            ServiceError::Conflict(format!("agent '{name}' is still in service; {data_advice}{advice}"))
         };
         if registered.is_some() && !has_stopped && !(has_key && force) {
             return Err(in_service_error());
@@ -132,8 +137,8 @@ impl ClusterService {
         let projects: Vec<&AppId> = view.projects_with_volume_on(&agent).collect();
         if occupying.len() + projects.len() > 0 && !force {
             return Err(ServiceError::Conflict(format!(
-                "agent '{name}' has {} tasks or persistent volumes. With --force, they count as lost: other agents \
-                 replace the tasks, and volumes start empty. In the API, that is force=true",
+                "agent '{name}' has {} tasks or persistent volumes; {data_advice}remove it with --force. They then count \
+                 as lost: other agents replace the tasks, and volumes start empty. In the API, that is force=true",
                 occupying.len() + projects.len()
             )));
         }
@@ -156,8 +161,12 @@ impl ClusterService {
             .then(|| Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() });
         let revoke =
             has_key.then(|| Command::Join(Box::new(JoinCommand::RevokeAgentKey { agent: agent.clone() })));
+        let given_up: Vec<_> = volumes.into_iter().map(|it| (it.agent, it.instance)).collect();
+        let loss = (view.level() >= Level::V0_4 && !given_up.is_empty())
+            .then(|| RecoveryChange::RecordLoss(given_up).into());
         let commands = lost
             .into_iter()
+            .chain(loss)
             .chain(removal)
             .chain(
                 projects
@@ -179,6 +188,35 @@ impl ClusterService {
             true => Err(in_service_error()),
             false => Ok(()),
         }
+    }
+}
+
+/// The volumes on `agent` with which apps run, or would start.
+fn volumes_of_apps(state: &ClusterState, agent: &AgentId) -> Vec<PersistentVolume> {
+    let apps = state.instances_occupying(agent).filter(|row| row.has_volumes).map(|row| &row.app);
+    let owners: BTreeSet<&AppId> = apps.chain(state.projects_with_volume_on(agent)).collect();
+    owners
+        .into_iter()
+        .flat_map(|owner| state.current_volumes(owner))
+        .filter(|it| it.agent == *agent)
+        .collect()
+}
+
+/// What saves the data on an agent that is to be removed. Unless it is empty, the next step follows it.
+fn advise_on_data(state: &ClusterState, volumes: &[PersistentVolume], now: Timestamp) -> String {
+    let advise = |volume: &PersistentVolume| {
+        let (name, owner) = (volume.instance.short(), &volume.app);
+        let advice = match state.absence(&volume.agent, &volume.instance) {
+            None => Some(format!("'platformd volumes move {name} --to HOST' moves it")),
+            Some(_) => recovery_advice(state, owner, &volume.instance, now),
+        };
+        format!("it has volume {name} of {owner}, and {}", advice.as_deref().unwrap_or("backups are off"))
+    };
+    let all: Vec<String> = volumes.iter().take(LISTED_IDS_MAX).map(advise).collect();
+    if all.is_empty() {
+        String::new()
+    } else {
+        format!("{}. Once the data is safe, or to give it up, ", all.join("; "))
     }
 }
 

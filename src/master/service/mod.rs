@@ -29,6 +29,7 @@ mod project_addresses;
 mod projects;
 mod quotas;
 mod rebalance;
+mod recoveries;
 mod rollouts;
 mod secrets;
 mod service_ports;
@@ -74,15 +75,15 @@ pub use platformd_core::planner::{Definitions, Edit};
 pub use platformd_core::responses::{
     RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
 };
-pub use platformd_core::scheduler::choose_restore_agent;
 pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
+pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery};
 pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
 pub use tasks::KillMode;
 pub use tokens::token_digest;
 pub use volume_backups::{find_volumes, plan_requested_move, volume_owner};
-pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};
+pub use volumes::{RestoreMode, check_restore, find_volume, restore_agent, volume_agent};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 
 /// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.

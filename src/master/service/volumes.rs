@@ -4,14 +4,21 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Caller, ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError, find_agent};
 use platformd_base::env::random_uuid;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
 use platformd_core::domain::{AgentId, AppId, InstanceId, Level, RunSpec, VolumeStatus};
-use platformd_core::state::{AgentRow, ClusterState, Command, InstanceRow, PersistentVolume};
+use platformd_core::scheduler::choose_restore_agent;
+use platformd_core::state::{
+    Absence, AgentRow, ClusterState, Command, InstanceRow, PersistentVolume, Recovery, RecoveryChange,
+    RecoveryPhase,
+};
 
 /// Longest wait for an agent to report a volume under its new id.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Longest wait for a project to get a volume that its agent has.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What happens if the app already has a volume for each of its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +30,8 @@ pub enum RestoreMode {
     Add,
     /// The volume with this name counts as deleted, and its instance stops.
     Replace(String),
+    /// A project, which need not exist, gets the directories of the volume, and keeps its others.
+    Directories,
 }
 
 /// Finds a volume by its id or the end of it. `@HOST` may follow.
@@ -109,13 +118,28 @@ pub fn check_restore(
     mode: &RestoreMode,
 ) -> Result<Option<InstanceId>, ServiceError> {
     check_can_change(state)?;
-    if state.apps_needing_volume(app).next().is_some() {
+    let has_recoveries = state.level() >= Level::V0_4;
+    if *mode == RestoreMode::Directories && !has_recoveries {
+        return Err(ServiceError::NeedsLevel(Level::V0_4));
+    }
+    if state.recoveries.running.contains(app) {
+        return Err(ServiceError::Conflict(format!(
+            "A recovery of '{app}' is running; wait for it, or end it with 'platformd volumes recover {app} --cancel'"
+        )));
+    }
+    let is_future_project = match mode {
+        RestoreMode::Directories => true,
+        RestoreMode::Replace(_) => has_recoveries && state.project_volumes.contains(app),
+        RestoreMode::IfMissing | RestoreMode::Add => false,
+    };
+    if state.apps_needing_volume(app).next().is_some() || (is_future_project && !state.apps.contains(app)) {
         check_agent(state, agent)?;
-        return check_project_restore(state, app, mode).map(|()| None);
+        return check_project_restore(state, agent, app, mode).map(|()| None);
     }
     let Some(spec) = state.current(app).map(|current| &current.spec) else {
         return Err(ServiceError::NotFound(format!(
-            "App '{app}' does not exist; deploy it first, best with \"instances\": 0"
+            "App '{app}' does not exist; deploy it first, best with \"instances\": 0. A project that does not exist yet gets \
+             data from 'platformd volumes recover', or 'import' with --directory"
         )));
     };
     if !spec.is_resident() {
@@ -128,6 +152,9 @@ pub fn check_restore(
     let is_complete = holders.len() >= usize::try_from(spec.instances).unwrap_or(usize::MAX);
     match (mode, holders.first().filter(|_| is_complete)) {
         (RestoreMode::Add, _) => Ok(None),
+        (RestoreMode::Directories, _) => Err(ServiceError::Conflict(format!(
+            "'{app}' is an app, and only a project takes single directories; leave out --directory"
+        ))),
         (RestoreMode::Replace(name), _) => {
             let replaced = find_volume(state, name)?;
             if replaced.app != *app || !matches!(replaced.status, VolumeStatus::InUse | VolumeStatus::Stopped)
@@ -151,7 +178,29 @@ pub fn check_restore(
     }
 }
 
-fn check_agent(state: &ClusterState, agent: &AgentId) -> Result<(), ServiceError> {
+/// The agent for a new volume of `app`: the one with this name, or that of the volume that it replaces, or one that suits.
+///
+/// # Errors
+/// If there is no such agent or volume.
+pub fn restore_agent(
+    state: &ClusterState,
+    name: Option<&str>,
+    app: &AppId,
+    mode: &RestoreMode,
+) -> Result<AgentId, ServiceError> {
+    if let Some(name) = name {
+        return find_agent(state, name);
+    }
+    let present = match mode {
+        RestoreMode::Replace(replaced) => Some(find_volume(state, replaced)?.agent),
+        _ => state.project_volumes.get(app).map(|row| row.agent.clone()),
+    };
+    let usable = present.filter(|agent| check_agent(state, agent).is_ok());
+    let unsuited = || ServiceError::Conflict(format!("No agent suits {app} now; choose one with --agent"));
+    usable.or_else(|| choose_restore_agent(state, app).cloned()).ok_or_else(unsuited)
+}
+
+pub(super) fn check_agent(state: &ClusterState, agent: &AgentId) -> Result<(), ServiceError> {
     if !volume_agent(state, agent)?.can_run_tasks() || state.drains.contains(agent) {
         return Err(ServiceError::Conflict(format!(
             "Agent {} takes no new tasks; 'platformd agents list' shows why",
@@ -164,16 +213,25 @@ fn check_agent(state: &ClusterState, agent: &AgentId) -> Result<(), ServiceError
 /// A project has one volume, which can be replaced while no task uses it.
 fn check_project_restore(
     state: &ClusterState,
+    agent: &AgentId,
     project: &AppId,
     mode: &RestoreMode,
 ) -> Result<(), ServiceError> {
     let Some(present) = state.project_volumes.get(project) else { return Ok(()) };
-    if state.has_volume_users(project) {
+    let absence = state.absence(&present.agent, &present.volume);
+    // Tasks on a lost machine never confirm their stop.
+    let gives_up_tasks = absence == Some(Absence::AgentUnreachable) && state.level() >= Level::V0_4;
+    if state.has_volume_users(project) && !gives_up_tasks {
         return Err(ServiceError::Conflict(format!(
             "The volume of project '{project}' is in use; stop it first with 'platformd stop {project}'"
         )));
     }
     match mode {
+        RestoreMode::Directories if absence.is_none() && present.agent == *agent => Ok(()),
+        RestoreMode::Directories if absence.is_none() => Err(ServiceError::Conflict(format!(
+            "The volume of project '{project}' is on {}; use that agent",
+            hostname(state, &present.agent)
+        ))),
         RestoreMode::Replace(name) if find_volume(state, name)?.instance == present.volume => Ok(()),
         _ => Err(ServiceError::Conflict(format!(
             "Project '{project}' already has a volume. Pass --replace {} to use this volume instead of that one, which \
@@ -205,6 +263,23 @@ fn check_paths(state: &ClusterState, volume: &PersistentVolume, app: &AppId) -> 
     Err(ServiceError::Conflict(format!(
         "The volume has the directories {:?}; give app '{app}' a persistent volume with such a containerPath",
         content.paths
+    )))
+}
+
+/// Refuses to replace a directory of the project without `--replace`.
+fn check_new_directories(
+    state: &ClusterState,
+    volume: &PersistentVolume,
+    project: &AppId,
+) -> Result<(), ServiceError> {
+    let row = state.project_volumes.get(project).and_then(|it| state.volume_row(&it.agent, &it.volume));
+    let Some(present) = row else { return Ok(()) };
+    // The content is unknown for a moment after the tasks have stopped.
+    let may_exist = |name: &&String| present.content.as_ref().is_none_or(|it| it.paths.contains(name));
+    let Some(name) = volume.content.iter().flat_map(|it| &it.paths).find(may_exist) else { return Ok(()) };
+    Err(ServiceError::Conflict(format!(
+        "Project '{project}' already has the directory '{name}'. Pass --replace {} to replace it; the others stay",
+        present.instance.short()
     )))
 }
 
@@ -273,7 +348,10 @@ impl ClusterService {
         }
         let (app, agent) = (app.unwrap_or_else(|| volume.app.clone()), volume.agent.clone());
         check_restore(&view, &agent, &app, mode)?;
-        check_paths(&view, &volume, &app)?;
+        match mode {
+            RestoreMode::Directories => check_new_directories(&view, &volume, &app)?,
+            _ => check_paths(&view, &volume, &app)?,
+        }
         let instance = InstanceId::new_id(&app, random_uuid());
         let rename =
             Command::RenameVolume { agent: agent.clone(), volume: volume.instance, to: instance.clone() };
@@ -281,13 +359,54 @@ impl ClusterService {
         self.wait_for_volume(&agent, &instance).await?;
         let view = self.store.snapshot();
         let replace = check_restore(&view, &agent, &app, mode)?;
-        let attach = if view.apps.contains(&app) {
-            Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace }
+        let has_recoveries = view.level() >= Level::V0_4;
+        if view.apps.contains(&app) {
+            let mut commands =
+                vec![Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace }];
+            commands.extend(has_recoveries.then(|| RecoveryChange::RecordRestore(instance.clone()).into()));
+            if let Some(refusal) = self.propose(caller, commands).await?.refusal() {
+                return Err(refusal.clone().into());
+            }
+        } else if has_recoveries {
+            let replaced = view.project_volumes.get(&app).map(|row| row.volume.clone());
+            self.run_recovery(caller, Recovery::new(&view, app, agent.clone(), instance.clone(), replaced))
+                .await?;
         } else {
-            Command::SetProjectVolume { project: app, volume: Some((agent.clone(), instance.clone())) }
-        };
-        self.propose_accepted(caller, attach).await?;
+            let volume = Some((agent.clone(), instance.clone()));
+            self.propose_accepted(caller, Command::SetProjectVolume { project: app, volume }).await?;
+        }
         self.wait_for_volume(&agent, &instance).await
+    }
+
+    /// For a volume that exists already, so that it ends within seconds.
+    async fn run_recovery(&self, caller: &Caller, row: Recovery) -> Result<(), ServiceError> {
+        let volume = row.volume.clone();
+        self.change_recovery(caller, RecoveryChange::Start(Box::new(row))).await?;
+        let ended =
+            self.wait_for(SWITCH_TIMEOUT, |state| Some(state.recoveries.ended.get(&volume)?.phase.clone()));
+        let name = volume.short();
+        match ended.await {
+            Some(RecoveryPhase::Failed(reason)) => Err(ServiceError::Conflict(format!(
+                "Nothing was restored: {reason}. The volume now has the id {name}"
+            ))),
+            Some(_) => Ok(()),
+            None => Err(ServiceError::OutcomeUnknown(format!(
+                "the restore goes on; 'platformd volumes list' shows when the project has volume {name}"
+            ))),
+        }
+    }
+
+    async fn wait_for<T>(&self, limit: Duration, find: impl Fn(&ClusterState) -> Option<T>) -> Option<T> {
+        let mut applied = self.store.applied_index();
+        let found = async {
+            loop {
+                if let Some(found) = find(&self.store.snapshot()) {
+                    return Some(found);
+                }
+                applied.changed().await.ok()?;
+            }
+        };
+        timeout(limit, found).await.ok().flatten()
     }
 
     /// Waits until the state has a volume that the agent is about to report.
@@ -299,16 +418,7 @@ impl ClusterService {
         agent: &AgentId,
         instance: &InstanceId,
     ) -> Result<PersistentVolume, ServiceError> {
-        let mut applied = self.store.applied_index();
-        let find = async {
-            loop {
-                if let Some(volume) = self.store.snapshot().persistent_volume(agent, instance) {
-                    return Some(volume);
-                }
-                applied.changed().await.ok()?;
-            }
-        };
-        timeout(REPORT_TIMEOUT, find).await.ok().flatten().ok_or_else(|| {
+        self.wait_for(REPORT_TIMEOUT, |state| state.persistent_volume(agent, instance)).await.ok_or_else(|| {
             ServiceError::OutcomeUnknown(format!(
                 "the agent has not reported the volume yet; restore it when 'platformd volumes list' shows it as {}",
                 instance.short()

@@ -4,6 +4,7 @@
 //!
 //! A new kind of problem needs a [`ProblemCode`] and a line in [`other_problems`]. Clients show codes that they do not know.
 
+mod absent_data;
 mod closed_ports;
 mod error_rates;
 mod masters;
@@ -107,6 +108,7 @@ fn status(
     status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
     status.problems.extend(facts.masters.iter().filter_map(KnownMaster::problem));
     let mut left_out = add_agents(&mut status, state, ineligible_agents);
+    status.problems.extend(absent_data::problems(state, now));
     let mut apps = app_health(state, None, now);
     for app in &apps {
         status.instances.desired += app.desired;

@@ -17,7 +17,8 @@ use platformd_core::endpoints::{HostProblemCode, Ingresses};
 use platformd_core::responses::jobs::waiting_for_agent;
 use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
 use platformd_core::state::{
-    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, SettingRow, VolumeRow,
+    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, RecoveryPhase, SettingRow,
+    VolumeRow,
 };
 
 /// Maximum number of notices of one kind.
@@ -200,8 +201,22 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
             format_size(bytes)
         )
     }));
-    let unclaimed: Vec<_> =
+    let mut unclaimed: Vec<_> =
         state.volumes_on(agent).filter(|row| status(row) == VolumeStatus::Unclaimed).collect();
+    unclaimed.retain(|row| state.recoveries.running_for(&row.instance).is_none());
+    let was_given_up = |row: &mut &VolumeRow| {
+        let mut switched = state.recoveries.ended.values().filter(|it| it.phase == RecoveryPhase::Switched);
+        switched.any(|it| it.was_absent && it.replaced.as_ref() == Some(&row.instance))
+    };
+    let given_up: Vec<&VolumeRow> = unclaimed.extract_if(.., was_given_up).collect();
+    let returned = given_up.into_iter().filter(|row| state.absence(agent, &row.instance).is_none());
+    problems.extend(returned.take(NAMED_VOLUMES_MAX).filter_map(|row| {
+        let (name, owner) = (row.instance.short(), row.instance.parse_app()?);
+        Some(format!(
+            "is back with the replaced volume {name} of {owner}, which may have newer data than the backup; save it with \
+             'platformd volumes export {name} FILE', or delete it with 'platformd volumes purge {name}'"
+        ))
+    }));
     let name = |row: &&VolumeRow| Some(format!("{} of {}", row.instance.short(), row.instance.parse_app()?));
     let mut names: Vec<String> = unclaimed.iter().take(NAMED_VOLUMES_MAX).filter_map(name).collect();
     names.extend(
