@@ -33,6 +33,7 @@ pub mod port_forward;
 pub(super) mod ps;
 pub mod quotas;
 pub mod registries;
+mod remove_agents;
 pub(super) mod run;
 pub mod save_backup;
 pub mod secrets;

@@ -34,9 +34,13 @@ pub enum AgentsCommand {
         /// Ids or host names of the agents
         #[arg(required = true, value_name = "AGENT")]
         agents: Vec<String>,
-        /// Remove agents even if they had tasks or persistent volumes; tasks restart elsewhere, with empty volumes
+        /// Remove agents even if they had tasks or persistent volumes; apps restart elsewhere with empty volumes, so run
+        /// 'platformd volumes recover' first
         #[arg(long)]
         force: bool,
+        /// Do not ask before volumes are given up
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List agents with status and resources
     #[command(alias = "ls")]
@@ -70,8 +74,8 @@ pub(crate) async fn run(command: AgentsCommand, local: FindLocalMaster) -> Resul
     match command {
         AgentsCommand::Drain { master, flags } => drain::drain(&master.connect()?, &flags).await,
         AgentsCommand::Activate { master, agents } => drain::activate(&master.connect()?, &agents).await,
-        AgentsCommand::Remove { master, agents, force } => {
-            drain::remove(&master.connect()?, &agents, force).await
+        AgentsCommand::Remove { master, agents, force, yes } => {
+            super::remove_agents::run(&master.connect()?, &agents, force, yes).await
         }
         AgentsCommand::List { master, output } => {
             look(&master, &local, async |it| list(it, output).await).await

@@ -7,7 +7,6 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::volumes;
 use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::client::json::Json;
 use crate::client::master_urls::MasterUrls;
@@ -109,22 +108,6 @@ pub async fn activate(master: &MasterClient, agents: &[String]) -> Result<(), Ex
     for agent in agents {
         let response = send_request(master, Method::DELETE, &drain_path(agent), None).await?;
         print(&format!("{} is active\n", name(&response)))?;
-    }
-    Ok(())
-}
-
-/// Removes agents that are permanently gone.
-pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Result<(), ExitError> {
-    for agent in agents {
-        let volumes = volumes::all(master).await;
-        let path = format!("/v1/agents/{}?force={force}", encode_segment(agent));
-        let response: Agent = send_request(master, Method::DELETE, &path, None).await?;
-        let lost = match response.tasks {
-            0 => String::new(),
-            tasks => format!("; {tasks} tasks are replaced on other agents"),
-        };
-        print(&format!("{} was removed{lost}\n", name(&response)))?;
-        volumes::announce_abandoned(volumes, &response.id);
     }
     Ok(())
 }
@@ -288,11 +271,11 @@ fn instances_left(agent: &Agent) -> usize {
     agent.drain.as_ref().map_or(0, |drain| drain.instances_left)
 }
 
-fn name(response: &Agent) -> String {
+pub(super) fn name(response: &Agent) -> String {
     format!("{} ({})", response.hostname, response.id)
 }
 
-fn drain_path(agent: &str) -> String {
+pub(super) fn drain_path(agent: &str) -> String {
     format!("/v1/agents/{}/drain", encode_segment(agent))
 }
 

@@ -145,6 +145,9 @@ async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Re
     let ClusterStatus { problems, .. } = get(master, "/v1/status").await?;
     let describe = |problem: &Problem| {
         let Some(Subject::App(app)) = &problem.subject else { return None };
+        if app == group.id.as_str() {
+            return Some(format!("  {}\n", escape_line(&problem.to_string())));
+        }
         let member = group.apps().find(|it| it.app.id == *app)?;
         Some(format!("  {}: {}\n", group.name_of(member), escape_line(&problem.message)))
     };

@@ -2,6 +2,7 @@
 
 mod backups;
 mod moves;
+mod recover;
 mod transfer;
 
 use std::path::PathBuf;
@@ -73,6 +74,21 @@ pub enum VolumesCommand {
         master: MasterAddress,
         #[command(flatten)]
         flags: moves::MoveFlags,
+    },
+    /// Bring a project or an app back with its newest backup, for example after its machine was lost
+    Recover {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: recover::RecoverFlags,
+    },
+    /// Accept that a project or an app has started empty, so that 'status' no longer lists it
+    AcceptLoss {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// A project or an app, or one of its lost volumes
+        #[arg(value_name = "PROJECT|APP")]
+        name: String,
     },
     /// Give a deleted or unclaimed volume, or a backup, to an app
     Restore {
@@ -152,6 +168,8 @@ pub(crate) async fn run(command: VolumesCommand) -> Result<(), ExitError> {
             backups::list(&master.connect()?, app.as_deref(), output).await
         }
         VolumesCommand::Move { master, flags } => moves::run(&master.connect()?, flags).await,
+        VolumesCommand::Recover { master, flags } => recover::run(&master.connect()?, flags).await,
+        VolumesCommand::AcceptLoss { master, name } => recover::accept_loss(&master.connect()?, &name).await,
         VolumesCommand::Restore { master, volume: None, source, app, flags } => {
             backups::restore(&master.connect()?, source, app.unwrap_or_default(), flags).await
         }
@@ -240,6 +258,7 @@ async fn attach(
         volume.describe(),
         volume.app
     ))?;
+    recover::report_directories(master, &volume).await;
     Ok(volume)
 }
 

@@ -62,7 +62,7 @@ pub struct TargetFlags {
 
 #[derive(Clone, Debug, PartialEq, clap::Args)]
 pub struct SourceFlags {
-    /// Restore this backup, as 'platformd volumes backups' shows it, instead of a volume
+    /// Restore this backup, as 'platformd volumes backups' shows it or 'latest', instead of a volume
     #[arg(long, value_name = "ID", requires = "app", conflicts_with = "volume")]
     backup: Option<String>,
     /// App or project of which the backup was made [default: --app]
@@ -265,6 +265,9 @@ const COLUMNS: &[Column<BackupInfo>] = &[
     column("TIME", Width::Full, |backup, _| backup.at.clone()),
     column("AGE", Width::Full, |backup, now| age(&backup.at, now)),
     column("SIZE", Width::Full, |backup, _| format_size(backup.bytes)),
+    column("NOTE", Width::UnlessEmpty, |backup, _| {
+        if backup.is_of_lost_volume { "of the lost volume".to_owned() } else { String::new() }
+    }),
 ];
 
 pub(super) async fn list(
