@@ -53,6 +53,7 @@ mod placement;
 mod proxy;
 #[cfg(not(feature = "sim"))]
 mod quorum;
+mod recoveries;
 #[cfg(not(feature = "sim"))]
 mod releases;
 mod schedules;

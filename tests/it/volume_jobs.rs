@@ -14,11 +14,11 @@ use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn resident() -> AppBuilder {
+pub fn resident() -> AppBuilder {
     an_app("/db").instances(1).volume(100.0)
 }
 
-fn member(id: &str, directories: &[&str]) -> AppBuilder {
+pub fn member(id: &str, directories: &[&str]) -> AppBuilder {
     let mount = |name: &&str| Volume {
         container_path: format!("/{name}"),
         project: Some((*name).to_owned()),
@@ -36,7 +36,7 @@ fn with_options(app: AppBuilder, enabled: bool, pause_seconds: u64) -> AppBuilde
 }
 
 /// The apps run on `a1`, which has reported their first volume, and `a2` is empty.
-fn running(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) {
+pub fn running(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) {
     let mut cluster = TestCluster::default();
     let initialize = Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 };
     cluster.record(vec![initialize, Command::RaiseLevel { level: Level::LATEST }]);
@@ -49,7 +49,7 @@ fn running(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) {
     (cluster, volume)
 }
 
-fn report(cluster: &mut TestCluster, agent: &str, volumes: &[&InstanceId]) {
+pub fn report(cluster: &mut TestCluster, agent: &str, volumes: &[&InstanceId]) {
     let content = Some(VolumeContent { paths: vec!["data".to_owned()], bytes: 1 << 20 });
     let stored =
         |id: &&InstanceId| StoredVolume { content: content.clone(), ..StoredVolume::new((*id).clone()) };
@@ -65,7 +65,7 @@ fn accepts(cluster: &mut TestCluster, change: MoveChange) -> bool {
     cluster.record(vec![Command::MoveVolume(Box::new(change))]).refusal().is_none()
 }
 
-fn hosts(cluster: &TestCluster) -> Vec<&str> {
+pub fn hosts(cluster: &TestCluster) -> Vec<&str> {
     let live = cluster.state.instances.values().filter(|row| row.is_live());
     live.map(|row| row.task.as_ref().unwrap().agent.as_str()).collect()
 }
@@ -95,7 +95,7 @@ fn fail(cluster: &mut TestCluster, volume: &PersistentVolume, index: u64) {
     accepts(cluster, MoveChange::Fail { volume: volume.instance.clone(), index, reason: "test".into() });
 }
 
-fn both_kinds() -> [Vec<AppBuilder>; 2] {
+pub fn both_kinds() -> [Vec<AppBuilder>; 2] {
     [vec![resident()], vec![member("/shop/db", &["data"]), member("/shop/cache", &["cache"])]]
 }
 

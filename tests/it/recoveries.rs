@@ -1,0 +1,263 @@
+//! What the state decides when data is not there, and how it comes back. tests/peers/full/dead-machine.sh has PostgreSQL and restic.
+
+use std::time::Duration;
+
+use platformd::api_types::recoveries::RecoveryRequest;
+use platformd::domain::{
+    AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, TaskState, VolumeAction, VolumeContent,
+    VolumeStatus,
+};
+use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd::scheduler::awaited_volume_notes;
+use platformd::service::{BackupSeries, earlier_recovery, plan_recovery};
+use platformd::state::{
+    ClusterState, Command, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, codec,
+};
+use platformd::testkit::{AppBuilder, TestCluster, an_app};
+
+use crate::volume_jobs::{both_kinds, hosts, member, report, resident, running};
+
+fn backup(cluster: &TestCluster, id: &str, volume: &InstanceId) -> Backup {
+    Backup { id: id.repeat(8), at: cluster.now(), volume: volume.clone(), bytes: 1 }
+}
+
+fn accepts(cluster: &mut TestCluster, change: RecoveryChange) -> bool {
+    cluster.record(vec![change.into()]).refusal().is_none()
+}
+
+fn plan(cluster: &TestCluster, volume: &PersistentVolume) -> Recovery {
+    let request = RecoveryRequest { name: volume.app.to_string(), ..RecoveryRequest::default() };
+    let (row, _) = plan_recovery(&cluster.state, &request).unwrap();
+    Recovery { backup: Some(backup(cluster, "b", &volume.instance)), ..row }
+}
+
+fn start(cluster: &mut TestCluster, volume: &PersistentVolume) -> Recovery {
+    let row = plan(cluster, volume);
+    assert!(accepts(cluster, RecoveryChange::Start(Box::new(row.clone()))));
+    row
+}
+
+fn report_directories(cluster: &mut TestCluster, agent: &AgentId, volumes: &[(&InstanceId, &[&str])]) {
+    let stored = |(id, paths): &(&InstanceId, &[&str])| StoredVolume {
+        content: Some(VolumeContent { paths: paths.iter().map(ToString::to_string).collect(), bytes: 1 }),
+        ..StoredVolume::new((*id).clone())
+    };
+    cluster.record(vec![Command::RecordVolumes {
+        agent: agent.clone(),
+        volumes: volumes.iter().map(stored).collect(),
+    }]);
+}
+
+/// Does what the controller does without an agent. Returns the step for which it needs one.
+fn drive(cluster: &mut TestCluster) -> Option<RecoveryStep> {
+    loop {
+        cluster.settle();
+        let state: ClusterState = codec::decode("state", &codec::encode(&cluster.state)).unwrap();
+        let mut changes = plan_starts(&state);
+        match state.recoveries.running.values().next().map(|row| next_step(&state, row, cluster.now())) {
+            Some(RecoveryStep::Record(change)) => changes.push(change),
+            step if changes.is_empty() => return step,
+            _ => {}
+        }
+        assert!(changes.into_iter().all(|change| accepts(cluster, change)));
+    }
+}
+
+fn failure(cluster: &TestCluster, row: &Recovery) -> String {
+    match &cluster.state.recoveries.find(&row.volume).unwrap().phase {
+        RecoveryPhase::Failed(reason) => reason.clone(),
+        phase => panic!("{phase:?}"),
+    }
+}
+
+fn note(cluster: &TestCluster, owner: &AppId) -> String {
+    awaited_volume_notes(&cluster.state, owner, cluster.now()).join("\n")
+}
+
+fn live_apps(cluster: &TestCluster) -> Vec<&str> {
+    cluster.state.instances.values().filter(|row| row.is_live()).map(|row| row.app.as_str()).collect()
+}
+
+fn finish_migration(cluster: &mut TestCluster) {
+    let migration = cluster.counted_instances("/shop/migrate").remove(0);
+    cluster.report_state(&migration, TaskState::Finished);
+    assert_eq!(drive(cluster), None);
+}
+
+fn shop(db: AppBuilder) -> (TestCluster, PersistentVolume) {
+    let migrate =
+        an_app("/shop/migrate").after("/shop/db").with(|spec| spec.completion = Some(Completion::Required));
+    let (mut cluster, volume) = running(&[db, migrate, an_app("/shop/web").after("/shop/migrate")]);
+    finish_migration(&mut cluster);
+    assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/web"]);
+    (cluster, volume)
+}
+
+#[test]
+fn stopped_app_waits_for_its_volume_instead_of_starting_empty() {
+    for is_lost in [false, true] {
+        let (mut cluster, volume) = running(&[resident()]);
+        cluster.deploy(&resident().instances(0));
+        cluster.settle();
+        match is_lost {
+            true => cluster.mark_unreachable("a1"),
+            false => drop(
+                cluster.record(vec![Command::DrainAgent { agent: volume.agent.clone(), deadline: None }]),
+            ),
+        }
+        assert_eq!(note(&cluster, &volume.app), "", "a stopped app needs nothing");
+        cluster.deploy(&resident());
+        cluster.settle();
+        assert_eq!(hosts(&cluster), [""; 0]);
+        assert!(note(&cluster, &volume.app).starts_with("waits for its volume"));
+        cluster.register("a1");
+        cluster.record(vec![Command::ActivateAgent { agent: volume.agent.clone() }]);
+        cluster.settle();
+        assert_eq!(cluster.counted_instances("/db"), [volume.instance]);
+    }
+}
+
+#[test]
+fn app_waits_while_its_volume_is_not_on_the_disk() {
+    for apps in both_kinds() {
+        let (mut cluster, volume) = running(&apps);
+        report(&mut cluster, "a1", &[]);
+        assert!(!cluster.state.differs_from_volumes(&volume.agent, &[]));
+        let tasks = cluster.state.instances.values().map(|row| row.task.clone().unwrap().id).collect();
+        cluster.record(vec![Command::StopTasks { tasks, reason: "reboot".into() }]);
+        cluster.settle();
+        assert_eq!(hosts(&cluster), [""; 0]);
+        assert!(note(&cluster, &volume.app).contains("no longer on the disk"));
+
+        let mut purged = cluster.clone();
+        let volumes = vec![(volume.agent.clone(), volume.instance.clone())];
+        purged.record(vec![Command::PurgeVolumes { volumes, stop_tasks: false }]);
+        report(&mut cluster, "a1", &[&volume.instance]);
+        for cluster in [&mut cluster, &mut purged] {
+            cluster.settle();
+            assert_eq!((hosts(cluster).len(), note(cluster, &volume.app)), (apps.len(), String::new()));
+        }
+    }
+}
+
+#[test]
+fn recovers_from_a_lost_machine_in_order_and_keeps_its_files() {
+    for db in [member("/shop/db", &["data"]), an_app("/shop/db").volume(10.0)] {
+        let (mut cluster, volume) = shop(db);
+        cluster.mark_unreachable("a1");
+        let row = start(&mut cluster, &volume);
+        assert_eq!(drive(&mut cluster), Some(RecoveryStep::Download));
+        report(&mut cluster, "a2", &[&row.volume]);
+        assert_eq!(drive(&mut cluster), None);
+        assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/migrate"], "web waits for the schema");
+        finish_migration(&mut cluster);
+        assert_eq!((live_apps(&cluster), hosts(&cluster)), (vec!["/shop/db", "/shop/web"], vec!["a2"; 2]));
+        assert!(
+            earlier_recovery(&cluster.state, &plan(&cluster, &volume)).is_some(),
+            "a repeat restores nothing"
+        );
+
+        cluster.register("a1");
+        report(&mut cluster, "a1", &[&volume.instance]);
+        assert_eq!(cluster.state.volume_status(&volume.agent, &volume.instance), VolumeStatus::Unclaimed);
+        assert_eq!(cluster.state.volume_action(&volume.agent, &volume.instance), VolumeAction::Keep);
+
+        // The second machine dies before the first backup of the new volume.
+        cluster.mark_unreachable("a2");
+        let series = BackupSeries::find(&cluster.state, volume.app.as_str()).unwrap();
+        assert_eq!(series.choose(&cluster.state, row.backup.as_slice(), None).ok(), row.backup);
+        assert!(earlier_recovery(&cluster.state, &plan(&cluster, &volume)).is_none());
+    }
+}
+
+#[test]
+fn machine_that_returns_during_the_download_keeps_its_newer_data() {
+    for apps in both_kinds() {
+        let (mut cluster, volume) = running(&apps);
+        cluster.mark_unreachable("a1");
+        let row = start(&mut cluster, &volume);
+        report(&mut cluster, "a2", &[&row.volume]);
+        cluster.register("a1");
+        assert!(!accepts(&mut cluster, RecoveryChange::Stop(row.volume.clone())));
+        drive(&mut cluster);
+        assert!(failure(&cluster, &row).contains("is back"));
+        assert_eq!(hosts(&cluster), vec!["a1"; apps.len()]);
+        assert!(cluster.state.can_purge_copy(&row.agent, &row.volume));
+    }
+}
+
+#[test]
+fn wrong_backup_stops_nothing() {
+    let (mut cluster, volume) = shop(member("/shop/db", &["data"]));
+    let (row, before) = (start(&mut cluster, &volume), cluster.state.instances.clone());
+    report_directories(&mut cluster, &row.agent, &[(&volume.instance, &["data"]), (&row.volume, &["other"])]);
+    drive(&mut cluster);
+    assert!(failure(&cluster, &row).contains("the backup has the directories other"));
+    assert_eq!(cluster.state.instances, before);
+}
+
+#[test]
+fn directories_that_the_backup_lacks_move_or_never_expire() {
+    let (mut cluster, volume) = running(&[member("/shop/db", &["data", "media"])]);
+    let present = (&volume.instance, &["data", "media"][..]);
+    report_directories(&mut cluster, &volume.agent, &[present]);
+    let mut elsewhere = cluster.clone();
+
+    let row = start(&mut cluster, &volume);
+    report_directories(&mut cluster, &row.agent, &[present, (&row.volume, &["data"])]);
+    assert!(accepts(&mut cluster, RecoveryChange::Stop(row.volume.clone())));
+    assert!(!accepts(&mut cluster, RecoveryChange::TakeOver(row.volume.clone())), "the database still runs");
+    assert_eq!(drive(&mut cluster), Some(RecoveryStep::CheckAgent));
+    assert!(accepts(&mut cluster, RecoveryChange::TakeOver(row.volume.clone())));
+    cluster.mark_unreachable("a1");
+    accepts(&mut cluster, row.fail("a late cancellation".into()));
+    assert_eq!(drive(&mut cluster), Some(RecoveryStep::TakeOver(volume.instance.clone())));
+    cluster.register("a1");
+    drive(&mut cluster);
+    assert_eq!(hosts(&cluster), [""; 0], "neither volume is whole");
+    assert!(accepts(&mut cluster, RecoveryChange::Switch(row.volume.clone())));
+    assert_eq!(cluster.state.volume_status(&volume.agent, &volume.instance), VolumeStatus::Deleted);
+
+    let row = Recovery { agent: AgentId::new("a2"), ..plan(&elsewhere, &volume) };
+    assert!(accepts(&mut elsewhere, RecoveryChange::Start(Box::new(row.clone()))));
+    report(&mut elsewhere, "a2", &[&row.volume]);
+    assert_eq!((drive(&mut elsewhere), hosts(&elsewhere)), (None, vec!["a2"]));
+    assert_eq!(elsewhere.state.volume_status(&volume.agent, &volume.instance), VolumeStatus::Unclaimed);
+}
+
+#[test]
+fn migration_of_a_stopped_project_runs_when_it_starts() {
+    let db = || member("/shop/db", &["data"]);
+    let (mut cluster, volume) = shop(db());
+    cluster.deploy(&db().instances(0));
+    cluster.settle();
+    let imported = cluster.new_id(&volume.app);
+    report(&mut cluster, "a1", &[&volume.instance, &imported]);
+    let row = Recovery::new(&cluster.state, volume.app, volume.agent, imported, Some(volume.instance));
+    assert!(accepts(&mut cluster, RecoveryChange::Start(Box::new(row))));
+    assert_eq!((drive(&mut cluster), live_apps(&cluster)), (None, vec!["/shop/web"]));
+    cluster.deploy(&db());
+    drive(&mut cluster);
+    assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/migrate", "/shop/web"]);
+}
+
+#[test]
+fn backups_of_a_lost_volume_stay_and_come_before_those_of_the_empty_one() {
+    let (mut cluster, lost) = running(&[resident().relaunch_after(Duration::from_secs(60))]);
+    cluster.mark_unreachable("a1");
+    cluster.advance_time(Duration::from_secs(61));
+    drive(&mut cluster);
+    let empty = cluster.counted_instances("/db").remove(0);
+    assert!(cluster.state.protected_series(&lost.app).contains(&lost.instance));
+    let listed = [backup(&cluster, "1", &lost.instance), backup(&cluster, "2", &empty)];
+    let series = BackupSeries::find(&cluster.state, "db").unwrap();
+    for id in [None, Some("latest")] {
+        assert_eq!(series.choose(&cluster.state, &listed, id).unwrap(), listed[0]);
+        assert!(series.choose(&cluster.state, &listed[1..], id).is_err());
+    }
+    let row = start(&mut cluster, &lost);
+    report(&mut cluster, "a2", &[&empty, &row.volume]);
+    assert_eq!(drive(&mut cluster), None);
+    assert_eq!(cluster.counted_instances("/db"), [row.volume]);
+    assert!(cluster.state.recoveries.lost.is_empty());
+}
