@@ -34,7 +34,8 @@ is_running() { grep -q '^State:.[RSD]' "/proc/$(writer)/status"; }
 counters() { od -An -v -tu8 "$1/a" "$1/b" | xargs; }
 deploy() { # deploy BACKUP_OPTIONS
     jq -n --arg cmd "exec /usr/bin/python3 $dir/counter.py $dir/writer.pid" --argjson backup "$1" '{id: "/counter", $cmd, $backup, cpus: 0.5, mem: 64,
-        portDefinitions: [], container: {type: "MESOS", volumes: [{containerPath: "data", mode: "RW", persistent: {size: 10}}]},
+        portDefinitions: [], container: {type: "MESOS", volumes: [{containerPath: "data", mode: "RW", persistent: {size: 10}},
+            {containerPath: "uploads", mode: "RW", persistent: {size: 1}}]},
         healthChecks: [{protocol: "COMMAND", command: {value: "! grep -q ^State:.T /proc/$(cat data/pid)/status"}, intervalSeconds: 1,
             delaySeconds: 0, gracePeriodSeconds: 0, maxConsecutiveFailures: 1}]}' >"$dir/counter.json"
     succeeds deploy "$dir/counter.json"
@@ -119,6 +120,21 @@ succeeds volumes restore --backup "$dumped" --app counter --agent h2 --replace "
 expect "the backup is restored on another agent" h2 volume counter .hostname
 expect "with its files" dumped cat "$(data)/dump"
 expect "the replaced volume stays" dumped cat "$dir/h1/volumes/$replaced/data/dump"
+
+echo wrong >"$(data)/dump"
+echo today >"$(data)/../uploads/photo"
+refuses "has no backup. Choose one of another volume with --backup, such as $dumped" volumes recover counter
+succeeds volumes recover counter --backup latest --only data
+expect "--only keeps the other directory" $'dumped\ntoday' cat "$(data)"/{dump,../uploads/photo}
+vanished=$(dirname "$(data)")
+mv "$vanished" "$dir/vanished"
+kill -9 "$(writer)" 2>/dev/null || true
+wait_for 60 "status lists the volume" has_problem volume_unavailable
+wait_for 60 "the task has ended" has_volume counter .status stopped
+[ ! -e "$vanished" ] || fail "the app has started empty"
+succeeds volumes recover counter
+expect "the vanished volume is recovered" dumped cat "$(data)/dump"
+expect_match "a repeat changes nothing" "*already recovered*" platformd volumes recover counter
 
 ln "$(data)/dump" "$(data)/link"
 /usr/bin/python3 -c 'import os, sys; os.setxattr(sys.argv[1], "user.note", b"two\nlines")' "$(data)/dump"
