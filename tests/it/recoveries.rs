@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use platformd::api_types::recoveries::RecoveryRequest;
 use platformd::domain::{
-    AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, TaskState, VolumeAction, VolumeContent,
-    VolumeStatus,
+    AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, VolumeAction, VolumeContent, VolumeStatus,
 };
 use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
 use platformd::scheduler::awaited_volume_notes;
@@ -51,7 +50,7 @@ fn report_directories(cluster: &mut TestCluster, agent: &AgentId, volumes: &[(&I
 /// Does what the controller does without an agent. Returns the step for which it needs one.
 fn drive(cluster: &mut TestCluster) -> Option<RecoveryStep> {
     loop {
-        cluster.settle();
+        cluster.settle_with(check_order);
         let state: ClusterState = codec::decode("state", &codec::encode(&cluster.state)).unwrap();
         let mut changes = plan_starts(&state);
         match state.recoveries.running.values().next().map(|row| next_step(&state, row, cluster.now())) {
@@ -78,17 +77,23 @@ fn live_apps(cluster: &TestCluster) -> Vec<&str> {
     cluster.state.instances.values().filter(|row| row.is_live()).map(|row| row.app.as_str()).collect()
 }
 
-fn finish_migration(cluster: &mut TestCluster) {
-    let migration = cluster.counted_instances("/shop/migrate").remove(0);
-    cluster.report_state(&migration, TaskState::Finished);
-    assert_eq!(drive(cluster), None);
+/// The attempt of the latest task of an app of the shop.
+fn attempt(state: &ClusterState, name: &str) -> u32 {
+    let app = AppId::parse(&format!("/shop/{name}")).unwrap();
+    state.app_instances(&app).filter_map(|row| Some(row.task.as_ref()?.attempt)).sum()
+}
+
+/// Neither the migration nor `web` starts again before what it depends on.
+fn check_order(state: &ClusterState) {
+    let serves = |app: &str| state.app_instances(&AppId::parse(app).unwrap()).any(|row| state.serves(row));
+    assert!(attempt(state, "migrate") < 2 || serves("/shop/db"));
+    assert!(attempt(state, "web") < 2 || (attempt(state, "migrate") == 2 && serves("/shop/migrate")));
 }
 
 fn shop(db: AppBuilder) -> (TestCluster, PersistentVolume) {
     let migrate =
         an_app("/shop/migrate").after("/shop/db").with(|spec| spec.completion = Some(Completion::Required));
-    let (mut cluster, volume) = running(&[db, migrate, an_app("/shop/web").after("/shop/migrate")]);
-    finish_migration(&mut cluster);
+    let (cluster, volume) = running(&[db, migrate, an_app("/shop/web").after("/shop/migrate")]);
     assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/web"]);
     (cluster, volume)
 }
@@ -149,8 +154,7 @@ fn recovers_from_a_lost_machine_in_order_and_keeps_its_files() {
         assert_eq!(drive(&mut cluster), Some(RecoveryStep::Download));
         report(&mut cluster, "a2", &[&row.volume]);
         assert_eq!(drive(&mut cluster), None);
-        assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/migrate"], "web waits for the schema");
-        finish_migration(&mut cluster);
+        assert_eq!(attempt(&cluster.state, "migrate"), 2);
         assert_eq!((live_apps(&cluster), hosts(&cluster)), (vec!["/shop/db", "/shop/web"], vec!["a2"; 2]));
         assert!(
             earlier_recovery(&cluster.state, &plan(&cluster, &volume)).is_some(),
@@ -238,7 +242,7 @@ fn migration_of_a_stopped_project_runs_when_it_starts() {
     assert_eq!((drive(&mut cluster), live_apps(&cluster)), (None, vec!["/shop/web"]));
     cluster.deploy(&db());
     drive(&mut cluster);
-    assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/migrate", "/shop/web"]);
+    assert_eq!(["migrate", "web"].map(|app| attempt(&cluster.state, app)), [2, 1]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::domain::{AppId, AppVersion, InstanceId, Timestamp};
+use crate::domain::{AppId, InstanceId, Timestamp};
 use crate::state::{ClusterState, Recovery, RecoveryChange, RecoveryPhase};
 
 /// Longest wait for the tasks of the replaced volume to end.
@@ -75,34 +75,10 @@ fn check_directories(state: &ClusterState, row: &Recovery, found: &[String]) -> 
     ))
 }
 
-/// The app that must serve or finish before a held one starts.
-pub fn awaited_app<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a AppId> {
-    let (owner, held) = state.recoveries.held_apps.get(app).zip(state.current(app))?;
-    let mut servers = state.apps_of_volume(owner);
-    servers.retain(|it| !it.is_migration());
-    let is_stopped = |it: &AppVersion| it.spec.instances == 0;
-    if held.is_migration() && !servers.is_empty() && servers.iter().all(|it| is_stopped(it)) {
-        return servers.first().map(|it| &it.app);
-    }
-    let is_ready = |it: &AppVersion| {
-        let counted = || state.app_instances(&it.app).filter(|row| row.is_counted());
-        let needs_all = it.is_migration() || it.app == **owner;
-        // An earlier version has finished on the replaced data.
-        let serves = |row| state.serves(row) && !(it.is_migration() && state.is_outdated(row));
-        !state.recoveries.held_apps.contains(&it.app)
-            && counted().any(serves)
-            && (!needs_all || counted().all(serves))
-    };
-    let dependencies =
-        held.spec.dependencies.iter().filter_map(|id| state.current(state.apps.key(id.as_str())?));
-    let mut members = dependencies.filter(|it| it.app.parent() == app.parent());
-    members.find(|it| !is_stopped(it) && !is_ready(it)).map(|it| &it.app)
-}
-
 /// Releases the held apps whose turn has come, and forgets losses that concern no app any more.
 pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
     let held = state.recoveries.held_apps.iter().map(|(app, _)| app);
-    let released: Vec<AppId> = held.filter(|app| awaited_app(state, app).is_none()).cloned().collect();
+    let released: Vec<AppId> = held.filter(|app| state.awaited_app(app).is_none()).cloned().collect();
     let ended = state.recoveries.lost.values().filter(|row| {
         let has_returned =
             state.instances.get(&row.volume).is_some_and(|it| it.is_counted() && it.has_volumes);

@@ -179,6 +179,35 @@ impl ClusterState {
         found
     }
 
+    /// The app that must serve or finish before a held one starts.
+    pub fn awaited_app(&self, app: &AppId) -> Option<&AppId> {
+        let (owner, held) = self.recoveries.held_apps.get(app).zip(self.current(app))?;
+        let is_stopped = |it: &AppVersion| it.spec.instances == 0;
+        if held.is_migration() {
+            // It may need the database without naming it, so it waits while the whole project is stopped.
+            let mut servers = [self.apps_of_volume(owner), self.apps_to_restart(owner)].concat();
+            servers.retain(|it| !it.is_migration());
+            if let Some(first) = servers.first().filter(|_| servers.iter().all(|it| is_stopped(it))) {
+                return Some(&first.app);
+            }
+        }
+        let is_awaited = |it: &&AppVersion| {
+            if is_stopped(it) {
+                return held.is_migration() && !it.is_migration() && it.spec.stays_with_data();
+            }
+            let counted = || self.app_instances(&it.app).filter(|row| row.is_counted());
+            // An earlier version of a migration has finished on the replaced data.
+            let serves = |row| self.serves(row) && !(it.is_migration() && self.is_outdated(row));
+            let needs_all = it.is_migration() || it.app == **owner;
+            self.recoveries.held_apps.contains(&it.app)
+                || !counted().any(serves)
+                || (needs_all && !counted().all(serves))
+        };
+        let dependencies =
+            held.spec.dependencies.iter().filter_map(|id| self.current(self.apps.key(id.as_str())?));
+        dependencies.filter(|it| it.app.parent() == app.parent()).find(is_awaited).map(|it| &it.app)
+    }
+
     /// Whether an instance of `version` must not start, because its data is not on the disk or is being replaced. `own` is
     /// the instance, if it has volumes.
     pub fn waits_for_data(&self, version: &AppVersion, own: Option<&InstanceRow>) -> bool {

@@ -104,10 +104,9 @@ pub fn lost_volume_note(state: &ClusterState, lost: &LostVolume, now: Timestamp)
 /// The notes in the explanation of an app.
 pub(super) fn notes(state: &ClusterState, app: &AppId, now: Timestamp) -> Vec<String> {
     let mut notes = Vec::new();
-    if let Some(owner) = state.recoveries.held_apps.get(app) {
+    if let Some((owner, awaited)) = state.recoveries.held_apps.get(app).zip(state.awaited_app(app)) {
         notes.push(format!(
-            "The data of {owner} has changed, so this app starts after its dependencies are ready and its migrations have \
-             run again."
+            "The data of {owner} has changed, so its apps start in order. This one waits for {awaited}."
         ));
     }
     let Some(current) = state.current(app).filter(|current| current.spec.stays_with_data()) else {
