@@ -82,6 +82,7 @@ expect "its port leads to the new database" "through the old machine" psql -tAc 
 wait_for 30 "the old database has stopped" has_no_database "$dead"
 status_says "198.51.100.$dead.*is back with the replaced volume"
 expect_match "its files stay" "*PG_VERSION*" ls "$old_files/db-data"
+quietly platformd volumes purge "$(basename "$old_files")" --yes
 
 echo kept >"$(files_of shop)/cache-data/upload"
 database=$(container "$(machine_of shop)" /shop/db)
