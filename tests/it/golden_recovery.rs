@@ -1,4 +1,4 @@
-//! Checks that the commands of levels 2 and 6 and a backup file can still be read.
+//! Checks that the commands of levels 2, 6 and 7 and a backup file can still be read.
 //!
 //! The files never change. `PLATFORMD_WRITE_GOLDEN=1` writes those that do not exist yet.
 
@@ -231,4 +231,40 @@ fn reads_log_entry_about_backups_and_moves_of_volumes() {
     let backups = backups.into_iter().map(|change| Command::ChangeBackups(Box::new(change)));
     let moves = moves.into_iter().map(|change| Command::MoveVolume(Box::new(change)));
     check("entry-volume-jobs.bin", backups.chain(moves).collect());
+}
+
+#[test]
+fn reads_log_entry_about_recoveries() {
+    use platformd::state::{Recovery, RecoveryChange, RecoveryPhase};
+    let row = Recovery {
+        owner: AppId::parse("/db").unwrap(),
+        agent: agent(2),
+        volume: instance(3),
+        backup: Some(platformd::domain::Backup {
+            id: "4f1c09ab".into(),
+            at: AT,
+            volume: instance(1),
+            bytes: 9,
+        }),
+        only: vec!["data".into()],
+        replaced: Some(instance(2)),
+        was_absent: true,
+        lost: Some(instance(1)),
+        epoch: 1,
+        phase: RecoveryPhase::Downloading,
+        phase_since: AT,
+        directories: vec!["data".into()],
+    };
+    let changes = [
+        RecoveryChange::Release(vec![row.owner.clone()]),
+        RecoveryChange::Start(Box::new(row)),
+        RecoveryChange::Stop(instance(3)),
+        RecoveryChange::TakeOver(instance(3)),
+        RecoveryChange::Switch(instance(3)),
+        RecoveryChange::Fail { volume: instance(3), phase: RecoveryPhase::TakingOver, reason: "full".into() },
+        RecoveryChange::RecordRestore(instance(3)),
+        RecoveryChange::RecordLoss(vec![(agent(1), instance(1))]),
+        RecoveryChange::ForgetLoss(vec![instance(1)]),
+    ];
+    check("entry-recoveries.bin", changes.map(Command::from).into());
 }

@@ -111,7 +111,7 @@ pub fn names(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Each runs a new cluster.
-const SCENARIOS: [&str; 6] = ["apps", "nights", "frameworks", "recovery", "data", "log"];
+const SCENARIOS: [&str; 7] = ["apps", "nights", "frameworks", "recovery", "data", "loss", "log"];
 
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
@@ -130,6 +130,7 @@ pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
             }
             "recovery" => recovery::run(seed, oracle).map(|()| oracle.summary()),
             "data" => data::run(seed, oracle),
+            "loss" => data::loss::run(seed, oracle),
             _ => Ok(format!("{} writes", raft_log::run(seed))),
         });
         summaries.push(format!("{scenario}: {}", summary.map_err(|error| format!("{scenario}: {error}"))?));

@@ -46,9 +46,11 @@ const PASS_MILLIS_MAX: u64 = 1_000;
 const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The backups of all agents, oldest first, each with its number of writes.
+type Store = Mutex<Vec<(Backup, u64)>>;
+
 /// Survives restarts of the agent.
-#[derive(Default)]
-pub struct Disk(Mutex<DiskState>);
+pub struct Disk(Mutex<DiskState>, Arc<Store>);
 
 #[derive(Default)]
 pub struct DiskState {
@@ -60,6 +62,14 @@ pub struct DiskState {
 }
 
 impl Disk {
+    pub fn new(store: &Arc<Store>) -> Self {
+        Self(Mutex::default(), Arc::clone(store))
+    }
+
+    fn store(&self) -> MutexGuard<'_, Vec<(Backup, u64)>> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -144,7 +154,38 @@ impl Server {
             VolumeJob::Open { .. } => VolumeJobOutput::Nothing,
             VolumeJob::Measure { volume } => VolumeJobOutput::Measured(self.content(&volume)?.bytes),
             VolumeJob::BackUp(job) => VolumeJobOutput::BackedUp(self.back_up(id, &job).await?),
-            VolumeJob::List { .. } | VolumeJob::Restore { .. } => panic!("the client asks for no such job"),
+            VolumeJob::List { app, .. } => {
+                let all = self.disk.store().clone().into_iter().map(|(backup, _)| backup);
+                VolumeJobOutput::Listed(all.filter(|it| it.volume.uuid(&app).is_some()).collect())
+            }
+            VolumeJob::Restore { backup, volume, .. } => {
+                if self.content(&volume).is_ok() {
+                    return Err("cannot create the volume".to_owned().into());
+                }
+                sleep(COPY_STEP_TIME * COPY_STEPS).await;
+                let writes =
+                    self.disk.store().iter().find(|(it, _)| it.id == backup).expect("a listed backup").1;
+                self.tasks
+                    .add_volume(volume.clone(), VolumeContent { paths: vec!["data".to_owned()], bytes: 1 });
+                self.disk.lock().writes.insert(volume, writes);
+                self.view.notify_volumes_changed();
+                VolumeJobOutput::Nothing
+            }
+            VolumeJob::TakeOver { from, to } => {
+                while self.is_used(&from) {
+                    sleep(COPY_STEP_TIME).await;
+                }
+                if let Ok(mut old) = self.content(&from) {
+                    let mut new = self.content(&to)?;
+                    let moved: Vec<String> =
+                        old.paths.extract_if(.., |name| !new.paths.contains(name)).collect();
+                    new.paths.extend(moved);
+                    self.tasks.add_volume(from, old);
+                    self.tasks.add_volume(to, new);
+                }
+                pause(PASS_MILLIS_MAX).await;
+                VolumeJobOutput::Nothing
+            }
         })
     }
 
@@ -161,6 +202,7 @@ impl Server {
             pause(PASS_MILLIS_MAX).await;
             let writes = self.disk.writes(&job.volume);
             self.disk.lock().new_backups.push((backup.clone(), writes));
+            self.disk.store().push((backup.clone(), writes));
         }
         Ok(CompletedBackup { backup, pause: Duration::ZERO, is_maintained: false, warning: None })
     }

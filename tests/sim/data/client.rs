@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAUSE_MAX_MILLIS: u64 = 2_500;
 
-fn draw(choices: usize) -> usize {
+pub fn draw(choices: usize) -> usize {
     usize::try_from(env::random_u64()).unwrap_or(0) % choices
 }
 
@@ -53,7 +53,7 @@ fn resident(number: u64) -> Value {
 }
 
 /// Every second release changes the database, too.
-fn project(release: u64, migration_exit_code: u8) -> Value {
+pub fn project(release: u64, migration_exit_code: u8) -> Value {
     let member = |mut app: Value, image: String| {
         let has_port = app.as_object_mut().expect("an object").remove("portDefinitions").is_some();
         app["networks"] = json!([{"mode": "project"}]);
@@ -75,14 +75,14 @@ fn project(release: u64, migration_exit_code: u8) -> Value {
     json!({"definitions": [{"id": PROJECT, "apps": apps}]})
 }
 
-fn volume_of(state: &ClusterState, owner: &str) -> Option<PersistentVolume> {
+pub fn volume_of(state: &ClusterState, owner: &str) -> Option<PersistentVolume> {
     let volumes = state.persistent_volumes(Some(&AppId::parse(owner).expect("an id")));
     volumes.into_iter().find(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped))
 }
 
 pub struct Operator {
     masters: Vec<String>,
-    oracle: Oracle,
+    pub oracle: Oracle,
     /// Of the latest change.
     number: u64,
     /// The path of the drain.
@@ -95,7 +95,7 @@ impl Operator {
     }
 
     /// Sends one request, which may be refused or lost. Returns whether it is known to be accepted.
-    async fn try_once(&self, method: &str, path: &str, body: Option<&Value>) -> bool {
+    pub async fn try_once(&self, method: &str, path: &str, body: Option<&Value>) -> bool {
         let answer =
             ask_within(REQUEST_TIMEOUT, random_master(&self.masters), method, path, None, body).await;
         let outcome = answer.as_ref().map(|answer| (answer.status, answer.body["message"].as_str()));
@@ -103,13 +103,13 @@ impl Operator {
         answer.is_some_and(|answer| answer.status < 300)
     }
 
-    async fn insist(&self, method: &str, path: &str, body: Option<&Value>) {
+    pub async fn insist(&self, method: &str, path: &str, body: Option<&Value>) {
         while !self.try_once(method, path, body).await {
             sleep(Duration::from_millis(500)).await;
         }
     }
 
-    async fn wait_until(&self, what: &str, is_done: impl Fn(&ClusterState) -> bool) {
+    pub async fn wait_until(&self, what: &str, is_done: impl Fn(&ClusterState) -> bool) {
         self.oracle.note(&format!("waits until {what}"));
         while !is_done(&self.oracle.state()) {
             sleep(Duration::from_millis(100)).await;
@@ -201,6 +201,11 @@ impl Operator {
                 return Err(format!("a move without faults has ended with {result:?}"));
             }
         }
+        self.back_up_both().await;
+        Ok(())
+    }
+
+    pub async fn back_up_both(&self) {
         let since = self.oracle.state().now;
         self.insist("POST", "/v1/volume-backups", Some(&json!({}))).await;
         let is_backed_up = |state: &ClusterState, owner: &str| {
@@ -210,6 +215,5 @@ impl Operator {
         };
         self.wait_until("both are backed up", |state| OWNERS.iter().all(|owner| is_backed_up(state, owner)))
             .await;
-        Ok(())
     }
 }

@@ -30,15 +30,15 @@ pub struct Ledger {
     pub migrated: BTreeSet<String>,
 }
 
-fn disk(machine: &Machine) -> MutexGuard<'_, DiskState> {
+pub fn disk(machine: &Machine) -> MutexGuard<'_, DiskState> {
     machine.disk.as_ref().expect("a disk").lock()
 }
 
-fn owner(volume: &InstanceId) -> String {
+pub fn owner(volume: &InstanceId) -> String {
     volume.parse_app().expect("the id of a volume").to_string()
 }
 
-fn written_volume(launch: &TaskLaunch) -> Option<InstanceId> {
+pub fn written_volume(launch: &TaskLaunch) -> Option<InstanceId> {
     match launch.project_mounts().next() {
         Some((volume, _, is_written)) => is_written.then(|| volume.clone()),
         None if launch.has_persistent_volumes() => launch.task.parts().map(|(instance, _)| instance),

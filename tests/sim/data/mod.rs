@@ -4,6 +4,7 @@
 mod agent;
 mod client;
 mod ledger;
+pub mod loss;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -39,19 +40,27 @@ enum Phase {
     Finished,
 }
 
-/// Returns a summary, or the first violation.
-pub fn run(seed: u64, oracle: &Oracle) -> Result<String, String> {
+/// Three masters, and three agents that share a store for backups.
+fn start_cluster(seed: u64, oracle: &Oracle) -> (turmoil::Sim<'static>, Vec<String>, Vec<Arc<Machine>>) {
     let mut sim = simulation::build(seed);
     let (masters, agents) = (simulation::names("master", 3), simulation::names("agent", 3));
     for (n, name) in masters.iter().enumerate() {
         simulation::add_master(&mut sim, seed, n, name, &masters, oracle, Arc::new(SystemClock));
     }
+    let store = Arc::default();
     let machines: Vec<Arc<Machine>> =
-        agents.iter().map(|name| Machine::with_disk(name, Some(Arc::default()))).collect();
+        agents.iter().map(|name| Machine::with_disk(name, Some(Arc::new(Disk::new(&store))))).collect();
     for (n, machine) in machines.iter().enumerate() {
         simulation::add_agent(&mut sim, seed, n, machine, &masters, Arc::new(SystemClock));
     }
     Delays::of(seed).apply(&sim, &masters, &agents);
+    (sim, masters, machines)
+}
+
+/// Returns a summary, or the first violation.
+pub fn run(seed: u64, oracle: &Oracle) -> Result<String, String> {
+    let (mut sim, masters, machines) = start_cluster(seed, oracle);
+    let agents = machines.iter().map(|machine| machine.name.clone()).collect();
     let phase = Rc::new(Cell::new(Phase::SetUp));
     let operator = Operator::new(masters.clone(), oracle.clone());
     sim.client("client", SeededRng::scope(seed, operate(operator, Rc::clone(&phase))));
