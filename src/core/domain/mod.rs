@@ -7,6 +7,7 @@ pub mod address;
 pub mod agent;
 pub mod agent_conditions;
 pub mod agent_limits;
+mod app_data;
 mod architecture;
 pub mod artifact;
 pub mod attribute;
@@ -77,6 +78,7 @@ pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authoriz
 pub use address::Address;
 pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
+pub use app_data::{AppData, DataKind};
 pub use architecture::Architecture;
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes, separator_warning};

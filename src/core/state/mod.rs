@@ -3,6 +3,7 @@
 //! It is deterministic: the same log gives the same state on every master and in every version.
 
 mod absent_data;
+mod app_data;
 pub mod apply;
 mod authority;
 mod brake;
@@ -49,6 +50,7 @@ mod volume_moves;
 mod volumes;
 
 pub use absent_data::{Absence, LostVolume};
+pub use app_data::DataLocation;
 pub use apply::{Applied, apply};
 pub use authority::AuthorityRow;
 pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};

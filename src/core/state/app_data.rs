@@ -1,0 +1,62 @@
+//! Where apps have their data.
+
+use super::{ClusterState, InstanceRow};
+use crate::domain::{AgentId, AppId, DataKind, InstanceId};
+
+/// Data of one app on one agent. The apps of a project each have an entry for the volume that they share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DataLocation<'a> {
+    pub app: &'a AppId,
+    pub kind: DataKind,
+    pub agent: &'a AgentId,
+    /// `None` for [`DataKind::HostPaths`].
+    pub volume: Option<&'a InstanceId>,
+    /// How many instances depend on it. A stopped app counts as one.
+    pub instances: usize,
+}
+
+impl ClusterState {
+    /// Includes the volumes of stopped instances and apps. Host paths are known only where an instance runs.
+    pub fn data_of<'a>(&'a self, app: &'a AppId) -> Vec<DataLocation<'a>> {
+        let Some(spec) = self.current(app).map(|current| &current.spec) else { return Vec::new() };
+        let defined = spec.data_kind();
+        let of_instance = |row: &'a InstanceRow| {
+            let kind = match defined {
+                _ if row.has_volumes => DataKind::InstanceVolumes,
+                Some(DataKind::HostPaths) => DataKind::HostPaths,
+                // Its first task may write before the leader learns that it runs.
+                Some(DataKind::InstanceVolumes) if row.is_counted() && self.is_resident(row) => {
+                    DataKind::InstanceVolumes
+                }
+                _ => return None,
+            };
+            let agent = &row.occupying_task().filter(|_| self.has_app(row))?.agent;
+            Some(DataLocation { app, kind, agent, volume: kind.is_volume().then_some(&row.id), instances: 1 })
+        };
+        let of_project = self.project_volume_for(app).filter(|_| defined == Some(DataKind::ProjectVolume));
+        let of_project = of_project.map(|row| DataLocation {
+            app,
+            kind: DataKind::ProjectVolume,
+            agent: &row.agent,
+            volume: Some(&row.volume),
+            instances: usize::try_from(spec.instances.max(1)).unwrap_or(usize::MAX),
+        });
+        self.app_instances(app).filter_map(of_instance).chain(of_project).collect()
+    }
+
+    /// In the order of the apps. Reads all instances.
+    pub fn all_data(&self) -> impl Iterator<Item = DataLocation<'_>> {
+        self.apps.iter().flat_map(|(app, _)| self.data_of(app))
+    }
+
+    /// The instances that have this data, or get it when they start.
+    pub fn data_users<'a>(&'a self, data: &DataLocation<'a>) -> Vec<&'a InstanceRow> {
+        match (data.kind, data.volume) {
+            (DataKind::InstanceVolumes, Some(id)) => {
+                self.instances.get(id).map(|row| &**row).into_iter().collect()
+            }
+            (DataKind::ProjectVolume, _) => self.app_instances(data.app).collect(),
+            _ => self.live_instances_on(data.agent).filter(|row| row.app == *data.app).collect(),
+        }
+    }
+}
