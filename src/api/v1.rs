@@ -1,6 +1,7 @@
 //! Handlers of `/v1`, platformd's own API. It rejects unknown fields and query parameters.
 
 mod agent_client;
+mod app_data;
 pub(super) mod app_logs;
 mod apps;
 pub(super) mod authority;
@@ -251,6 +252,7 @@ pub(super) async fn replace_member(
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
     let (old, new) = decode_bytes(&bytes, decode_replacement).await?;
+    let _removal = member_changes::wait_for_image_copies(&context, &[old]).await?;
     let message = match context.members.replace(old, new).await? {
         ReplaceOutcome::Replaced => format!("replaced master {old} with {new}"),
         ReplaceOutcome::AlreadyReplaced => format!("master {new} has already replaced {old}"),

@@ -177,7 +177,7 @@ pub enum AppCommand {
         app: String,
         /// Desired number of instances
         instances: u32,
-        /// Do not ask before stopping instances with persistent volumes
+        /// Do not ask before stopping instances with volumes, or before several share one
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]

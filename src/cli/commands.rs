@@ -1,6 +1,7 @@
 //! One module for each command, or group of commands.
 
 pub mod agents;
+pub mod app_data;
 pub(super) mod autoscale;
 pub mod brake;
 pub mod certificates;

@@ -52,6 +52,11 @@ pub(crate) fn all() -> Vec<Route> {
         )
         .ok(TEXT)
         .served_by(AnyMaster),
+        route("GET /v1/app-data", View, super::app_data::list, "List which data apps have, and where")
+            .scoped(Filtered)
+            .query("app stale")
+            .parameter("agent", STRING, "Id or host name of the agent that has the data")
+            .ok("AppDataList"),
         route("GET /v1/apps", View, apps::list, "Show how each app is doing")
             .scoped(Filtered)
             .query("app stale")
@@ -220,6 +225,14 @@ pub(crate) fn all() -> Vec<Route> {
             .body(BYTES)
             .responds(204, "")
             .uploads(),
+        route(
+            "GET /v1/images/only-copies",
+            Admin,
+            member_changes::only_copies,
+            "List images that only some masters have",
+        )
+        .parameter("masters", STRING, "Ids of these masters, separated by commas")
+        .ok("OnlyCopies"),
         route("GET /v1/images/stored", View, stored_images::list, "List the images that the masters store")
             .scoped(Filtered)
             .query("stale")

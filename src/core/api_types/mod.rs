@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod agents;
+pub mod app_data;
 pub mod apps;
 pub mod authority;
 pub mod autoscaling;

@@ -60,8 +60,12 @@ impl RunSpec {
     pub fn host_data(&self) -> impl Iterator<Item = &str> {
         let volumes = self.container.iter().flat_map(|container| &container.volumes);
         let written = volumes.filter(|it| it.is_host() && !it.read_only).map(|it| it.host_path.as_str());
-        let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).filter_map(|it| match &it.source {
-            super::PodVolumeSource::Host(path) => Some(path.as_str()),
+        let is_written = |name: &str| {
+            let mut mounts = self.pod.iter().flat_map(|pod| &pod.containers).flat_map(|it| &it.mounts);
+            mounts.any(|mount| mount.volume == name && !mount.read_only)
+        };
+        let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).filter_map(move |it| match &it.source {
+            super::PodVolumeSource::Host(path) if is_written(&it.name) => Some(path.as_str()),
             _ => None,
         });
         written.chain(of_pod).filter(|path| {

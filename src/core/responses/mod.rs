@@ -1,6 +1,7 @@
 //! Fills the bodies of `api_types` from the state.
 
 pub mod access;
+mod app_data;
 pub mod brake;
 pub mod explain;
 pub mod failure;

@@ -75,6 +75,11 @@ impl ClusterState {
         Self { brake: None, unknown_tasks: Table::default(), ..self.clone() }
     }
 
+    /// Whether the agent has listed its tasks since the restore.
+    pub fn has_reported(&self, agent: &AgentId) -> bool {
+        self.unknown_tasks.contains(agent)
+    }
+
     /// Number of agents that have not listed their tasks since the restore. Omits drained ones.
     pub fn agents_not_reported(&self) -> usize {
         self.agents.iter().filter(|(id, _)| !self.unknown_tasks.contains(*id) && !self.is_drained(id)).count()

@@ -2,6 +2,7 @@
 
 mod access;
 mod agent_access;
+mod app_data;
 mod app_list;
 mod apps;
 mod attention;
