@@ -9,14 +9,19 @@ use tokio::time::{Instant, sleep};
 use crate::client::http::{MasterClient, get, send_change};
 use crate::client::json::Json;
 use crate::output::lists::{format_members, quorum_problem};
-use crate::output::print;
 use crate::output::screen::Screen;
+use crate::output::{print, print_note};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_core::api_types::images::OnlyCopies;
 use platformd_core::api_types::members::{Member, MemberIds, MemberList};
 
 /// Longest wait for a master that has just started to report to the leader.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCOVERY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Longest wait for the masters that stay to copy stored images.
+const COPY_TIME_MAX: Duration = Duration::from_secs(900);
+const COPY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum MembersCommand {
@@ -116,8 +121,33 @@ async fn remove(master: &MasterClient, names: &[String]) -> Result<(), ExitError
     };
     let ids = names.iter().map(find).collect::<Result<Vec<_>, _>>()?;
     let voters = members.iter().filter(|member| member.is_voter && !ids.contains(&member.id)).count();
+    wait_for_image_copies(master, &ids).await?;
     change(master, "/v1/members/remove", ids).await?;
     print(&format!("removed {}\n{}", names.join(", "), describe_size(voters)))
+}
+
+/// Returns once the leader finds no stored image that only the masters `ids` have. Leaders up to 0.3.0 do not look.
+///
+/// # Errors
+/// If the copies take too long.
+pub async fn wait_for_image_copies(master: &MasterClient, ids: &[String]) -> Result<(), ExitError> {
+    let path = format!("/v1/images/only-copies?masters={}", ids.join(","));
+    let (until, mut printed) = (Instant::now() + COPY_TIME_MAX, 0);
+    loop {
+        // The leader checks again at the removal, which is also repeated during an election.
+        let copies: OnlyCopies = get(master, &path).await.unwrap_or_default();
+        let Some(refusal) = copies.refusal() else { return Ok(()) };
+        if Instant::now() >= until {
+            return Err(ExitError::new(exit_code::FAILED, refusal));
+        }
+        let left = copies.images.len();
+        if std::mem::replace(&mut printed, left) != left {
+            print_note(&format!(
+                "waiting for the masters that stay to copy stored images: {left} left; see 'platformd images list'"
+            ));
+        }
+        sleep(COPY_POLL_INTERVAL).await;
+    }
 }
 
 async fn change(master: &MasterClient, path: &str, ids: Vec<String>) -> Result<(), ExitError> {

@@ -78,3 +78,20 @@ pub struct StoredImageInfo {
     /// The addresses of the masters that are known to lack a part of it.
     pub missing_on: Vec<String>,
 }
+
+/// The stored images that the cluster would lose with some masters.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct OnlyCopies {
+    pub images: Vec<String>,
+}
+
+impl OnlyCopies {
+    /// `None` if the masters can be removed.
+    pub fn refusal(&self) -> Option<String> {
+        let (first, count) = (self.images.first()?, super::count_of(self.images.len(), "stored image"));
+        Some(format!(
+            "the masters that stay have not copied {count} yet, such as {first}; check their disks and logs, and try again \
+             when 'platformd images list' has no column MISSING ON"
+        ))
+    }
+}

@@ -41,7 +41,11 @@ async fn ask(connection: &mut Connection, request: &ImageRequest) -> io::Result<
 
 impl ImageStore {
     /// For the requests that get a list of blobs.
-    async fn query(&self, peer: &Peer, request: &ImageRequest) -> io::Result<(Connection, BTreeSet<Digest>)> {
+    pub(super) async fn query(
+        &self,
+        peer: &Peer,
+        request: &ImageRequest,
+    ) -> io::Result<(Connection, BTreeSet<Digest>)> {
         let mut connection = self.security.dial(&peer.master.cluster, Purpose::MasterImages).await?;
         match ask(&mut connection, request).await? {
             ImageResponse::Present(digests) => Ok((connection, digests)),

@@ -7,6 +7,7 @@ mod cleanup;
 mod copies;
 mod files;
 mod push;
+mod removal;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use self::files::BlobFiles;
 pub use self::files::{Upload, WriteError};
 pub use self::push::{PushError, PushOutcome};
+pub use self::removal::{BlobLists, is_only_copy};
 use crate::service::ClusterService;
 use crate::service::status::LackingBlobs;
 use platformd_base::store::Master;
@@ -48,6 +50,7 @@ pub struct ImageStore {
     peers: Box<dyn Fn() -> Vec<Peer> + Send + Sync>,
     uploads: Arc<Semaphore>,
     transfers: Semaphore,
+    removals: Semaphore,
     /// The layers that tokens with a scope have uploaded to this master.
     sent: Mutex<BTreeSet<(Scope, Digest)>>,
     /// The blobs for which a push waits, and why those that failed could not be written.
@@ -75,6 +78,7 @@ impl ImageStore {
             peers: Box::new(peers),
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
             transfers: Semaphore::new(TRANSFERS_MAX),
+            removals: Semaphore::new(1),
             sent: Mutex::default(),
             wanted: Mutex::default(),
             is_wanted: Notify::new(),
