@@ -1,4 +1,4 @@
-//! Stands in for the routes that a leader of `a0f98b4` lacks.
+//! Stands in for the routes that the leader of an earlier release lacks: that of `a0f98b4`, unless another is named.
 
 pub(super) mod deploy;
 
@@ -10,11 +10,12 @@ use tokio::time::sleep;
 use super::ExitError;
 use super::apps::api_path;
 use super::args::host_flags::HostFlags;
-use super::client::http::{MasterClient, get_optional};
+use super::client::http::{MasterClient, get, get_optional};
 use super::client::marathon::{App, OneApp};
 use super::commands::deploy::needs_upgrade;
 use super::commands::images::Images;
 use crate::output::now;
+use platformd_core::api_types::app_data::{AppDataInfo, DataWarnings};
 use platformd_core::api_types::apps::{AppStatus, AppSummary};
 use platformd_core::api_types::deployments::Deployment;
 use platformd_core::api_types::explain::Explanation;
@@ -22,7 +23,8 @@ use platformd_core::api_types::outcome::{self, AppFacts, Facts, PENDING_NOTE_DEL
 use platformd_core::api_types::progress::{
     Change, ChangeProgress, DETAILED_MAX, Outcome, Progress, ProgressRequest,
 };
-use platformd_core::domain::{MIN_READY, Timestamp};
+use platformd_core::api_types::volumes::{VolumeInfo, VolumeList};
+use platformd_core::domain::{AppId, DataKind, MIN_READY, Timestamp, VolumeStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,6 +37,42 @@ pub(super) async fn check_host_flags(master: &MasterClient, flags: &HostFlags) -
         return Err(needs_upgrade(master, "--host, --private and the other flags of ports"));
     }
     Ok(())
+}
+
+/// `GET /v1/app-data` up to 0.3.0, only with the volumes of instances.
+pub(super) async fn data_of_apps(
+    master: &MasterClient,
+    apps: &[(AppId, App)],
+) -> Result<Vec<AppDataInfo>, ExitError> {
+    let mut data = Vec::new();
+    for (id, _) in apps.iter().filter(|(_, app)| app.has_persistent_volumes()) {
+        let VolumeList { volumes, .. } = get(master, &format!("/v1/volumes?app={id}")).await?;
+        data.extend(data_in(volumes));
+    }
+    Ok(data)
+}
+
+/// `GET /v1/app-data?agent=` up to 0.3.0, with an entry for each volume. A project stands for its apps.
+pub(super) async fn data_on_agent(master: &MasterClient, agent: &str) -> Result<Vec<AppDataInfo>, ExitError> {
+    let VolumeList { volumes, .. } = get(master, "/v1/volumes").await?;
+    Ok(volumes
+        .into_iter()
+        .filter(|it| it.agent.as_str() == agent)
+        .filter_map(|it| data_in(vec![it]))
+        .collect())
+}
+
+fn data_in(mut volumes: Vec<VolumeInfo>) -> Option<AppDataInfo> {
+    volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
+    let first = volumes.first()?;
+    Some(AppDataInfo {
+        app: first.app.clone(),
+        kind: first.reserved_bytes.map_or(DataKind::ProjectVolume, |_| DataKind::InstanceVolumes),
+        running: volumes.iter().filter(|volume| volume.status == VolumeStatus::InUse).count(),
+        volumes,
+        host_paths: Vec::new(),
+        warnings: DataWarnings::default(),
+    })
 }
 
 /// An element of `GET /v1/apps`, as the command line of that release derives it.

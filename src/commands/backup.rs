@@ -194,13 +194,16 @@ fn describe_backup(backup: &Backup) -> String {
 
 fn describe(state: &ClusterState) -> String {
     let instances = || state.instances.values().filter(|row| !row.expunged);
-    let with_volumes = instances().filter(|row| row.has_volumes).count();
+    let with_volumes = instances().filter(|row| state.stays_with_data(row)).count();
+    // A stopped project has a volume, but no instances.
+    let volumes: std::collections::BTreeSet<_> = state.all_data().filter_map(|data| data.volume).collect();
     let cluster = state.cluster.as_ref().map_or("none", |id| id.as_str()).escape_debug();
     let lines = [
         format!("Cluster:      {cluster}"),
         format!("Agents:       {}", state.agents.len()),
         format!("Apps:         {}", state.apps.len()),
         format!("Instances:    {}, {with_volumes} with volumes", instances().count()),
+        format!("Volumes:      {}", volumes.len()),
         format!("Deployments:  {} running", state.deployments.len()),
         format!("Jobs:         {}", state.jobs.len()),
         format!("Keys:         {}", state.kv.entries.len()),

@@ -2,12 +2,14 @@
 
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 
 use super::{invalid, invalid_fields, read_for_optional_app};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
+use crate::http::headers::warn;
 use crate::route::Resource;
 use crate::wire::decode::parse_body;
 use platformd_core::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
@@ -38,14 +40,19 @@ pub(super) async fn put(
     Admitted(caller): Admitted,
     Resource { id, .. }: Resource,
     JsonBytes(bytes): JsonBytes,
-) -> Result<Json<AutoscaledApps>, ApiError> {
+) -> Result<Response, ApiError> {
     let request: PolicyRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
     let policy = AutoscalePolicy::from(request);
     let violations = policy.violations();
     if !violations.is_empty() {
         return Err(invalid_fields(&violations));
     }
-    set(&context, &caller, &id, Some(policy)).await
+    let before = context.store().snapshot();
+    let mut response = set(&context, &caller, &id, Some(policy)).await?.into_response();
+    let current = AppId::parse(&id).ok().and_then(|app| before.current(&app));
+    let warning = current.and_then(|it| it.spec.data()?.scaling_warning(it.spec.instances, policy.max));
+    warn(&mut response, warning.as_slice());
+    Ok(response)
 }
 
 pub(super) async fn delete(

@@ -121,6 +121,7 @@ impl Extras {
         caller: &Caller,
         state: &ClusterState,
         preview: Option<&Preview>,
+        warnings: &mut Vec<Warning>,
     ) -> Result<Vec<Extra>, Vec<Violation>> {
         let apps: BTreeMap<&AppId, Option<&RunSpec>> =
             preview.iter().flat_map(|it| &it.apps).map(|it| (&it.app, it.spec.as_ref())).collect();
@@ -153,6 +154,9 @@ impl Extras {
             }
             let before =
                 state.apps.get(app).and_then(|row| row.autoscaling).map(|it| json!(Policy::from(it)));
+            let spec = planned.app(state, app).filter(|_| before.is_none());
+            let warning = spec.and_then(|spec| spec.data()?.scaling_warning(spec.instances, policy.max));
+            warnings.extend(warning.map(|message| Warning { path: path.clone(), message }));
             add(ExtraKind::Autoscaling, app.as_str(), before, json!(Policy::from(*policy)));
         }
         if violations.is_empty() { Ok(extras) } else { Err(violations) }

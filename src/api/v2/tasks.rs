@@ -174,6 +174,10 @@ pub(super) async fn kill(
     let rows = tasks.ids().iter().filter_map(|id| view.task(id));
     let mut before: Vec<Value> =
         rows.map(|(row, task)| visible_task_json(view, row, task, TaskContext::default())).collect();
+    let wiped = tasks.ids().iter().filter(|_| kill == KillMode::Wipe).filter_map(|id| view.task(id));
+    let mut warnings: Vec<String> =
+        wiped.filter_map(|(row, _)| view.app_version_of(row)?.spec.data()?.wipe_warning()).collect();
+    warnings.dedup();
     let started = context.service.kill_tasks(tasks.ids().to_vec(), kill, request.options(false)).await?;
     if let Some(started) = started {
         let body = result_json(started.version, &started.deployment);
@@ -185,5 +189,7 @@ pub(super) async fn kill(
     };
     // The log index of the change, or a later one.
     let index = context.store().snapshot().index;
-    Ok(change_response(StatusCode::OK, &body, index))
+    let mut response = change_response(StatusCode::OK, &body, index);
+    warn(&mut response, &warnings);
+    Ok(response)
 }

@@ -75,6 +75,7 @@ pub fn outcome(outcome: &what_if::Outcome, warnings: Vec<Warning>) -> Outcome {
         not_relocated: app.not_relocated,
         not_updated: app.not_updated,
         lost: app.lost,
+        data_warning: app.data_warning.clone(),
         newly_unplaced: Some(app.newly_unplaced),
         reason: app.reason.clone(),
     };

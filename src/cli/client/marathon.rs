@@ -137,6 +137,7 @@ impl App {
         self.deployments.first().map(|it| it.id.as_str())
     }
 
+    /// Only for `old_masters`. Later ones say which data an app has.
     pub(crate) fn has_persistent_volumes(&self) -> bool {
         self.volumes().any(|volume| volume.persistent.is_some())
     }

@@ -39,6 +39,9 @@ pub struct AutoscaleFlags {
     /// Stop autoscaling, and keep the current number of instances
     #[arg(long, requires = "app", conflicts_with_all = ["min", "max", "cpu", "requests", "cooldown"])]
     off: bool,
+    /// Do not ask before several instances share a volume
+    #[arg(short, long)]
+    yes: bool,
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
     output: OutputFormat,
@@ -80,9 +83,12 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
     let response = match &app {
         Some(app) if flags.off || request.is_some() => {
             master.announce();
+            if let Some(max) = flags.max.filter(|_| !flags.yes) {
+                super::app_data::confirm_scale_up(master, app, max).await?;
+            }
             let method = if flags.off { Method::DELETE } else { Method::PUT };
             let body = request.as_ref().map(Json::of);
-            send_change(master, method, &format!("/v1/apps{app}/autoscaling"), body).await?
+            send_change(master, method, &format!("/v1/apps{app}/autoscaling"), body).await?.with_notes()
         }
         Some(app) => send(master, Method::GET, &format!("/v1/autoscaling?app={app}"), None).await?,
         None => send(master, Method::GET, "/v1/autoscaling", None).await?,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::events::{Event, EventList};
 use super::images::Images;
 use super::logs::{self, Source};
-use super::volumes;
+use super::{app_data, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
 use crate::client::http::{MasterClient, Response, get, get_optional, send, send_change};
 use crate::client::json::Json;
@@ -50,9 +50,12 @@ pub(crate) async fn scale(
     if let Some(group) = groups.first() {
         return Err(not_found(master, &group.id).await);
     }
-    let has_data = volumes::announce_scaling(master, &apps, instances).await;
+    let has_data = app_data::announce_scaling(master, &apps, instances).await;
     master.announce();
     confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data, is_confirmed)?;
+    if let Some((app, _)) = apps.first().filter(|_| !is_confirmed) {
+        app_data::confirm_scale_up(master, app, instances).await?;
+    }
     let requests =
         apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", instances)))).collect();
     follow(master, &send_each(master, requests, ChangeKind::Scale, force).await?, follow_flags).await
@@ -66,7 +69,7 @@ pub(crate) async fn stop(
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let targets = find_each(master, names).await?;
-    let has_data = volumes::announce_scaling(master, &targets.all_apps(), 0).await;
+    let has_data = app_data::announce_scaling(master, &targets.all_apps(), 0).await;
     master.announce();
     targets.confirm("Stop", names, has_data, is_confirmed)?;
     let requests =
@@ -127,7 +130,9 @@ pub(crate) async fn restart(
     {
         return restart_instance(master, name, &task).await;
     }
-    let Targets { apps, groups } = find_each(master, names).await?;
+    let targets = find_each(master, names).await?;
+    app_data::announce_restart(master, targets.all_apps().iter().map(|(id, _)| id.as_str()).collect()).await;
+    let Targets { apps, groups } = targets;
     let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Definition, force).await?;
     for group in &groups {
@@ -148,6 +153,7 @@ async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Resu
         }
         return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
     };
+    app_data::announce_restart(master, [app.as_str()].into()).await;
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
 }
 
@@ -163,8 +169,9 @@ pub(crate) async fn delete(
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     let targets = find_each(master, names).await?;
-    let (has_data, mut to_purge) = volumes::announce_deletion(master, &targets.all_apps(), is_purge).await?;
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
+    let (has_data, mut to_purge) =
+        app_data::announce_deletion(master, &targets.all_apps(), &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
     let secrets = group::compose_secrets(master, &projects).await?;
     master.announce();

@@ -14,10 +14,9 @@ use serde::de::DeserializeOwned;
 use crate::apps::{self, parse_name};
 use crate::client::http::{self, MasterClient, Response, error_message, send, send_change};
 use crate::client::json::Json;
-use crate::client::marathon::App;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::output::screen::{Screen, confirm};
-use crate::output::table::{Column, Width, column, count_of, format_table, rounded_to_nearest};
+use crate::output::table::{Column, Width, column, format_table, rounded_to_nearest};
 use crate::output::{now, print, print_note};
 use crate::{ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::error::ErrorBody;
@@ -290,14 +289,14 @@ async fn purge_named(master: &MasterClient, names: Vec<String>, is_confirmed: bo
     purge(master, names).await
 }
 
-async fn purge(master: &MasterClient, volumes: Vec<String>) -> Result<(), ExitError> {
+pub(super) async fn purge(master: &MasterClient, volumes: Vec<String>) -> Result<(), ExitError> {
     let request = Json::of(&PurgeRequest { volumes });
     let response = send_change(master, Method::POST, "/v1/volumes/purge", Some(request)).await?;
     let purged: VolumeList = body_of(master, response)?;
     purged.volumes.iter().try_for_each(|volume| print(&format!("purging volume {}\n", volume.describe())))
 }
 
-fn name_volumes(volumes: &[VolumeInfo]) -> String {
+pub(super) fn name_volumes(volumes: &[VolumeInfo]) -> String {
     let mut names: Vec<String> = volumes.iter().take(NAMED_MAX).map(VolumeInfo::describe).collect();
     names.extend((volumes.len() > NAMED_MAX).then(|| format!("{} more", volumes.len() - NAMED_MAX)));
     format!("{} {}", if volumes.len() == 1 { "volume" } else { "volumes" }, names.join(", "))
@@ -316,52 +315,6 @@ pub(crate) fn announce_abandoned(mut volumes: Vec<VolumeInfo>, agent: &str) {
         print_note(&format!(
             "the cluster no longer lists {names}; the data stays in volumes/ of that agent's --data-dir"
         ));
-    }
-}
-
-/// The volumes that apps have now. `apps` are ids with their definitions.
-async fn volumes_of<'a>(
-    master: &MasterClient,
-    apps: impl IntoIterator<Item = &'a (AppId, App)>,
-) -> Result<Vec<VolumeInfo>, ExitError> {
-    let mut volumes = Vec::new();
-    for (id, app) in apps {
-        if app.has_persistent_volumes() {
-            volumes.extend(get::<VolumeList>(master, Some(id)).await?.volumes);
-        }
-    }
-    volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
-    Ok(volumes)
-}
-
-/// Names the data that a deletion affects. Returns whether there may be any, and the volumes to purge afterwards.
-pub(crate) async fn announce_deletion(
-    master: &MasterClient,
-    apps: &[(AppId, App)],
-    is_purge: bool,
-) -> Result<(bool, Vec<VolumeInfo>), ExitError> {
-    match volumes_of(master, apps).await {
-        Ok(volumes) if volumes.is_empty() => Ok((false, volumes)),
-        Ok(volumes) if is_purge => {
-            // Fails before anything is deleted if the cluster cannot purge.
-            purge(master, Vec::new()).await?;
-            print_note(&format!("this deletes the data of {} for good", name_volumes(&volumes)));
-            Ok((true, volumes))
-        }
-        Ok(volumes) => {
-            print_note(&format!(
-                "this deletes {} after the agent's --volume-retention; until then, 'platformd volumes restore' undoes it",
-                name_volumes(&volumes)
-            ));
-            Ok((true, Vec::new()))
-        }
-        Err(error) if is_purge => Err(error),
-        Err(_) => {
-            print_note(
-                "cannot list the persistent volumes; older masters delete them with their app, at once",
-            );
-            Ok((true, Vec::new()))
-        }
     }
 }
 
@@ -400,28 +353,4 @@ pub(crate) async fn purge_all(master: &MasterClient, volumes: &[VolumeInfo]) -> 
         purge(master, volumes.iter().map(VolumeInfo::full_name).collect()).await?;
     }
     Ok(())
-}
-
-/// Names the data that goes out of use if apps scale to `instances`. Returns whether there is any.
-pub(crate) async fn announce_scaling(master: &MasterClient, apps: &[(AppId, App)], instances: u32) -> bool {
-    let mut is_affected = false;
-    for app in apps {
-        // Older masters cannot list volumes, and keep them as well.
-        let mut volumes = volumes_of(master, [app]).await.unwrap_or_default();
-        volumes.retain(|volume| volume.status == VolumeStatus::InUse);
-        let stopped = (volumes.len() as u64).saturating_sub(instances.into());
-        if stopped > 0 {
-            is_affected = true;
-            print_note(&format!(
-                "this stops {} with {}; the data stays for a later scale-up",
-                count_of(stopped, "instance"),
-                if instances == 0 {
-                    name_volumes(&volumes)
-                } else {
-                    format!("data, among {}", name_volumes(&volumes))
-                }
-            ));
-        }
-    }
-    is_affected
 }

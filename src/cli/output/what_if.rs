@@ -101,6 +101,9 @@ pub(crate) fn format_what_if(outcome: &Outcome, lost: &[String]) -> String {
         lines.push("All instances would run.".to_owned());
     }
     lines.extend(outcome.apps.iter().filter_map(app_problems));
+    lines.extend(
+        outcome.apps.iter().filter_map(|it| Some(format!("{}: {}", it.app, it.data_warning.as_ref()?))),
+    );
     if !outcome.running_deployments.is_empty() {
         let deployments = join(outcome.running_deployments.iter().take(DEPLOYMENTS_MAX), ", ");
         lines.push(format!("Assumes that running deployments succeed: {deployments}"));
@@ -146,7 +149,7 @@ pub(crate) fn placement_problem(outcome: &Outcome) -> Option<&'static str> {
         None
     } else if outcome.apps.iter().any(|app| app.lost > 0 && !is_as_before(app)) {
         Some(
-            "the change would cut instances off from their persistent volumes; 'platformd volumes --help' shows how to move them",
+            "the change would cut instances off from their persistent volumes; move them first with 'platformd volumes move'",
         )
     } else {
         Some("the change would leave instances pending, outdated or on a drained agent; see above")

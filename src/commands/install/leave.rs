@@ -2,6 +2,7 @@
 //!
 //! The settings are deleted last, so the command can be repeated after a failure.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use super::layout::{Attempt, Layout, SECRETS_DIR, VOLUMES_DIR, delete, read_if_p
 use super::services::{self, Registration, Service, authority_file, find_local_master};
 use crate::agent::driver::cgroup;
 use crate::api_types::agents::{Agent, AgentList};
+use crate::api_types::app_data::AppDataInfo;
 use crate::api_types::members::{Member, MemberIds, MemberList};
 use crate::api_types::settings::SettingList;
-use crate::api_types::volumes::{VolumeInfo, VolumeList};
 use crate::cli::client::http::{MasterClient, get, send_change, send_request};
 use crate::cli::client::json::Json;
+use crate::cli::commands::app_data;
+use crate::cli::commands::members::wait_for_image_copies;
 use crate::cli::output::terminal::escape_line;
 use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, MasterAddress, exit_code};
@@ -119,10 +122,20 @@ async fn leave_cluster(
         check_quorum(&others)?;
     }
     if let Some(agent) = &agent {
-        if !force {
-            check_volumes(&cluster, agent).await?;
-        }
+        let data = app_data::on_agent(&cluster, &agent.id).await?;
+        check_volumes(&data, force)?;
+        app_data::announce_move(&data);
+    }
+    if let Some(member) = own.first() {
+        wait_for_image_copies(&cluster, std::slice::from_ref(&member.id)).await?;
+    }
+    if let Some(agent) = &agent {
         drain(&cluster, agent, force).await?;
+        if !force {
+            // A volume may have come before the drain began. The removal below is forced, since the leader may not
+            // have noticed by then that the agent has stopped.
+            check_volumes(&app_data::on_agent(&cluster, &agent.id).await?, force)?;
+        }
         Service::Agent.stop(layout).await?;
     }
     if let Some(key) = &key {
@@ -156,18 +169,22 @@ fn check_quorum(others: &[Member]) -> Result<(), ExitError> {
     }
 }
 
-async fn check_volumes(cluster: &MasterClient, agent: &Agent) -> Result<(), ExitError> {
-    let VolumeList { volumes, .. } = get(cluster, "/v1/volumes").await?;
-    let used =
-        volumes.iter().filter(|volume| volume.agent.as_str() == agent.id && volume.reserved_bytes.is_some());
-    let used: Vec<String> = used.take(LISTED_VOLUMES_MAX).map(VolumeInfo::describe).collect();
-    if used.is_empty() {
+/// With `force`, only names them.
+fn check_volumes(data: &[AppDataInfo], force: bool) -> Result<(), ExitError> {
+    let volumes: BTreeMap<_, _> = data.iter().flat_map(|it| &it.volumes).map(|it| (&it.id, it)).collect();
+    let Some(first) = volumes.keys().next() else { return Ok(()) };
+    let mut names: Vec<String> = volumes.values().take(LISTED_VOLUMES_MAX).map(|it| it.describe()).collect();
+    names.extend(
+        (volumes.len() > names.len()).then(|| format!("{} more", volumes.len() - LISTED_VOLUMES_MAX)),
+    );
+    let names = names.join(", ");
+    if force {
+        print_note(&format!("apps start elsewhere without the data in these volumes: {names}"));
         return Ok(());
     }
     Err(failed(format!(
-        "instances have persistent volumes on this machine: {}. Move them with 'platformd volumes export' and 'import'; \
-         with --force, they start elsewhere with empty ones",
-        used.join(", ")
+        "apps have volumes on this machine: {names}. Move each first, as with 'platformd volumes move {} --to AGENT'",
+        first.short()
     )))
 }
 
@@ -207,7 +224,8 @@ async fn drain(cluster: &MasterClient, agent: &Agent, force: bool) -> Result<(),
     }
     let name = &agent.hostname;
     Err(failed(format!(
-        "{reasons}. With --force, they stop. The drain goes on; 'platformd agents activate {name}' cancels it"
+        "{reasons}. Make room for them, and repeat this command; with --force, they stop. The drain goes on; \
+         'platformd agents activate {name}' cancels it"
     )))
 }
 

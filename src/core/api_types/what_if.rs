@@ -32,6 +32,8 @@ pub struct AppOutcome {
     pub not_relocated: usize,
     pub not_updated: usize,
     pub lost: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_warning: Option<String>,
     /// `None` from masters that do not compare with the present.
     pub newly_unplaced: Option<usize>,
     pub reason: Option<String>,

@@ -52,6 +52,11 @@ impl<'a> AppData<'a> {
         self.spec.host_data()
     }
 
+    /// False for an app of a project that only writes to the host, so that its agent has no directory for it.
+    pub fn mounts_volume(self) -> bool {
+        self.kind == DataKind::InstanceVolumes || self.spec.project_volumes().next().is_some()
+    }
+
     /// Whether a new version can convert the data.
     pub fn is_written(self) -> bool {
         self.kind == DataKind::InstanceVolumes || self.shared_directory().is_some()
@@ -77,9 +82,9 @@ impl<'a> AppData<'a> {
         self.move_warning()
     }
 
-    /// For the step from one instance to several.
-    pub fn scaling_warning(self) -> Option<String> {
-        let directory = self.shared_directory()?;
+    /// Only for the step to several instances. An app that has them is taken to be made for that.
+    pub fn scaling_warning(self, from: u32, to: u32) -> Option<String> {
+        let directory = self.shared_directory().filter(|_| from <= 1 && to > 1)?;
         match self.kind {
             DataKind::ProjectVolume if self.spec.is_exclusive_writer() => Some(format!(
                 "all instances write to the same directory '{directory}', which corrupts a database"

@@ -60,7 +60,7 @@ impl AutoscalePolicy {
     pub fn conflict(&self, spec: &RunSpec, level: Level) -> Option<&'static str> {
         if spec.is_on_every_agent() {
             Some("it runs on every agent; remove placement.everyAgent")
-        } else if spec.is_resident() {
+        } else if spec.data_kind() == Some(super::DataKind::InstanceVolumes) {
             Some("it has persistent volumes; use 'platformd scale'")
         } else if self.cpu_percent.is_some() && spec.cpus == Scalar::ZERO {
             Some("it requests no CPUs, to which the target refers; set cpus")

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AppId, InstanceId, Millionths, Network, RunSpec, TaskLaunch, Volume, VolumeSource};
+use super::{AppId, DataKind, InstanceId, Millionths, Network, RunSpec, TaskLaunch, Volume, VolumeSource};
 
 /// Maximum number of aliases of an app.
 pub const ALIASES_MAX: usize = 32;
@@ -70,9 +70,10 @@ impl RunSpec {
         self.written_directories().find(|own| other.written_directories().any(|it| it == *own))
     }
 
-    /// Whether instances run only on the agent that has their data.
+    /// Whether instances run only on the agent that has their data. `apply` asks this, so the answer for a stored
+    /// definition must never change.
     pub fn stays_with_data(&self) -> bool {
-        self.is_resident() || self.needs_project_volume()
+        self.data_kind().is_some_and(DataKind::is_volume)
     }
 
     pub fn writes_project_data(&self) -> bool {

@@ -6,7 +6,7 @@ use super::every_agent::fit_to_agents;
 use super::rollback::NewIds;
 use super::rollout::rollout_counts;
 use super::{SpecSource, change_app, next_version, plan_deployment};
-use crate::domain::{Action, AppId, AppVersion, Level, Plan, RunSpec, SpecVersion, Step, Timestamp};
+use crate::domain::{Action, AppData, AppId, AppVersion, Level, Plan, SpecVersion, Step, Timestamp};
 use crate::state::{AppChange, ClusterState, Command, DeploymentRow, GroupChanges, StartDeployment};
 
 /// The reason of a rollback names at most so many apps that stay.
@@ -108,14 +108,8 @@ fn reason_to_keep(
     let was_ready = is_upgraded
         || rollout_counts(state, app, now).new_ready > 0
         || new.filter_map(|row| row.task.as_ref()).any(|task| task.ready_at.is_some());
-    (was_ready && has_data(spec)).then_some("that may have converted the data in its volume")
-}
-
-fn has_data(spec: &RunSpec) -> bool {
-    let mut volumes = spec.container.iter().flat_map(|container| &container.volumes);
-    spec.is_resident()
-        || spec.writes_project_data()
-        || volumes.any(|volume| volume.is_host() && !volume.read_only)
+    (was_ready && spec.data().is_some_and(AppData::is_written))
+        .then_some("that may have converted the data in its volume")
 }
 
 fn restore(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<(AppChange, Vec<Action>)> {

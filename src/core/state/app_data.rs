@@ -49,14 +49,11 @@ impl ClusterState {
         self.apps.iter().flat_map(|(app, _)| self.data_of(app))
     }
 
-    /// The instances that have this data, or get it when they start.
-    pub fn data_users<'a>(&'a self, data: &DataLocation<'a>) -> Vec<&'a InstanceRow> {
-        match (data.kind, data.volume) {
-            (DataKind::InstanceVolumes, Some(id)) => {
-                self.instances.get(id).map(|row| &**row).into_iter().collect()
-            }
-            (DataKind::ProjectVolume, _) => self.app_instances(data.app).collect(),
-            _ => self.live_instances_on(data.agent).filter(|row| row.app == *data.app).collect(),
+    /// Whether an instance should run with this data, which may be from an earlier state.
+    pub fn needs_data(&self, data: &DataLocation<'_>) -> bool {
+        match data.volume.filter(|_| data.kind == DataKind::InstanceVolumes) {
+            Some(id) => self.instances.get(id).is_some_and(|row| row.is_counted()),
+            None => self.app_instances(data.app).any(|row| row.is_counted() && !row.is_finished),
         }
     }
 }

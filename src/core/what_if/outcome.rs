@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Simulation;
-use crate::domain::{AgentId, AppId, DeploymentId, Goal, PortRanges, Resources, TaskId};
+use crate::domain::{AgentId, AppData, AppId, DeploymentId, Goal, PortRanges, Resources, TaskId};
 use crate::scheduler::{Explanation, IneligibleAgents, count_pending};
-use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow, TaskRow};
+use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow};
 
 /// Maximum number of apps for which the outcome explains why instances are pending. Each reason requires a check of
 /// every agent.
@@ -44,8 +44,10 @@ pub struct AppOutcome {
     pub not_relocated: usize,
     /// Outdated instances without capacity for their replacement.
     pub not_updated: usize,
-    /// Instances whose persistent volumes are on an unreachable or drained agent.
+    /// Instances whose own or project's volume is on an unreachable or drained agent.
     pub lost: usize,
+    /// Set if an instance leaves data in a host path behind.
+    pub data_warning: Option<String>,
     /// How many more instances are pending, lost, not relocated or not updated after the change than before it.
     pub newly_unplaced: usize,
     /// Why instances are pending, for the first [`REASONS_MAX`] apps with pending instances.
@@ -127,6 +129,11 @@ impl Outcome {
             let needs_reason = pending_after > 0 && reasons < REASONS_MAX;
             reasons += usize::from(needs_reason);
             let explanation = if needs_reason { simulation.explain(app) } else { None };
+            let stopped = old.iter().filter(|(task, _)| !new.contains_key(*task)).map(|(_, row)| *row);
+            let started = new.iter().filter(|(task, _)| !old.contains_key(*task)).map(|(_, row)| *row);
+            let changes = changes(after, app, count_by_agent(stopped), count_by_agent(started));
+            let leaves_agent = changes.iter().any(|it| it.from.is_some() && it.from != it.to);
+            let left_behind = after.current(app).filter(|_| leaves_agent).and_then(|it| it.spec.data());
             outcome.apps.push(AppOutcome {
                 app: app.clone(),
                 desired: after.current(app).map_or(0, |app_version| app_version.spec.instances),
@@ -137,13 +144,12 @@ impl Outcome {
                 not_relocated: unplaced.not_relocated,
                 not_updated: unplaced.not_updated,
                 lost,
+                data_warning: left_behind.and_then(AppData::move_warning),
                 newly_unplaced: unplaced.increase_since(unplaced_before) + newly_lost,
                 reason: explanation.as_ref().and_then(Explanation::why_no_agent_fits),
                 explanation,
             });
-            let stopped = old.iter().filter(|(task, _)| !new.contains_key(*task)).map(|(_, row)| *row);
-            let started = new.iter().filter(|(task, _)| !old.contains_key(*task)).map(|(_, row)| *row);
-            outcome.changes.extend(changes(after, app, count_by_agent(stopped), count_by_agent(started)));
+            outcome.changes.extend(changes);
         }
         let is_changed =
             |row: &&Arc<DeploymentRow>| outcome.changes.iter().any(|change| row.touches(&change.app));
@@ -180,11 +186,6 @@ impl Unplaced {
     }
 }
 
-/// The task that shows where an instance has its persistent volumes, if its app still needs them.
-pub(super) fn task_with_data<'a>(state: &ClusterState, row: &'a InstanceRow) -> Option<&'a TaskRow> {
-    row.task.as_ref().filter(|_| row.has_volumes && state.apps.contains(&row.app))
-}
-
 /// Counts the instances that are cut off from their data in `after`, and those among them for which that is new. They
 /// count even if an instance with empty volumes replaces them.
 fn count_lost(before: &ClusterState, after: &ClusterState, app: &AppId) -> (usize, usize) {
@@ -192,15 +193,16 @@ fn count_lost(before: &ClusterState, after: &ClusterState, app: &AppId) -> (usiz
         state.agents.get(agent).is_none_or(|row| row.availability != AgentAvailability::Registered)
     };
     let (mut lost, mut newly_lost) = (0, 0);
-    for row in before.app_instances(app) {
-        let Some(TaskRow { agent, .. }) = task_with_data(after, row) else { continue };
-        let is_needed = after.instances.get(&row.id).is_some_and(|row| row.is_counted());
+    for data in before.data_of(app).iter().filter(|data| data.kind.is_volume() && after.apps.contains(app)) {
+        let agent = data.agent;
+        let is_needed = after.needs_data(data);
         let is_new = (is_unreachable(after, agent) && !is_unreachable(before, agent))
             || (is_needed && after.drains.contains(agent) && !before.drains.contains(agent));
-        lost += usize::from(
-            is_new || (is_needed && (is_unreachable(after, agent) || after.drains.contains(agent))),
-        );
-        newly_lost += usize::from(is_new);
+        lost += data.instances
+            * usize::from(
+                is_new || (is_needed && (is_unreachable(after, agent) || after.drains.contains(agent))),
+            );
+        newly_lost += data.instances * usize::from(is_new);
     }
     (lost, newly_lost)
 }

@@ -119,6 +119,8 @@ pub fn rebalance(
             let to = to.filter(helps).map(|to| (to, ImbalanceScore::of(&next)));
             if let Some((to, next_score)) = to.filter(|(_, next_score)| *next_score < score) {
                 candidate.to = Some(AgentName::of(&state, &to.info.id));
+                let warning = state.current(&candidate.app).and_then(|it| it.spec.data()?.move_warning());
+                candidate.reason.extend(warning.map(|warning| format!("; {warning}")));
                 plan.moves.push(candidate);
                 (current, score) = (next, next_score);
                 continue;
@@ -252,7 +254,7 @@ fn obstacle(state: &ClusterState, candidate: &Relocation) -> Option<&'static str
         Some("the instance is not running")
     } else if state.app_deployments(&row.app).next().is_some() {
         Some("its app is being deployed")
-    } else if state.is_resident(row) {
+    } else if state.stays_with_data(row) {
         Some("its persistent volumes are on this agent")
     } else if !starts_replacement_first(&state.current(&row.app)?.spec) {
         Some("its app's upgradeStrategy allows no additional instance")

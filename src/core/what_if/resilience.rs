@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::AgentName;
-use super::outcome::task_with_data;
 use super::simulation::simulated_instance_id;
 use crate::domain::{AgentId, AppId, InstanceId, Strategy, Timestamp, UnreachableStrategy};
 use crate::scheduler::{PlacementIndex, count_pending};
@@ -32,7 +31,7 @@ pub struct CriticalAgent {
     pub agent: AgentName,
     /// Number of instances of each app that would fit on no other agent.
     pub pending: BTreeMap<AppId, usize>,
-    /// Number of instances of each app that have their persistent volumes on the agent, including stopped ones.
+    /// Number of instances of each app that have their own or their project's volume on the agent, including stopped ones.
     pub lost: BTreeMap<AppId, usize>,
 }
 
@@ -62,8 +61,8 @@ pub fn resilience_report(
     let mut report =
         ResilienceReport { index: state.index, agents: agents.len(), pending, ..Default::default() };
     let mut with_data: BTreeMap<&AgentId, BTreeMap<AppId, usize>> = BTreeMap::new();
-    for (row, task) in state.instances.values().filter_map(|row| Some((row, task_with_data(state, row)?))) {
-        *with_data.entry(&task.agent).or_default().entry(row.app.clone()).or_default() += 1;
+    for data in state.all_data().filter(|data| data.kind.is_volume()) {
+        *with_data.entry(data.agent).or_default().entry(data.app.clone()).or_default() += data.instances;
     }
     for agent in agents {
         if !should_continue() {

@@ -25,7 +25,7 @@ impl ClusterService {
         if !losses.is_empty() && !force {
             return Err(ServiceError::Conflict(format!(
                 "The brake stays on: {}. Wait for the agents that have the data; or run 'platformd stop APP --force', release the \
-                 brake, and use 'platformd volumes restore' or 'import'. To go on without the data, pass --force (force=true)",
+                 brake, and use 'platformd volumes restore' or 'recover'. To go on without the data, pass --force (force=true)",
                 losses.join("; ")
             )));
         }

@@ -184,6 +184,8 @@ pub(super) fn plan(
         let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
         let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
+        let warning = current.and_then(|it| spec.data()?.scaling_warning(it.spec.instances, spec.instances));
+        planned.warnings.extend(warning.map(|warning| (app.clone(), format!("{app}: {warning}"))));
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
             continue;

@@ -265,7 +265,7 @@ pub struct Planned<'a> {
 }
 
 impl Planned<'_> {
-    pub(super) fn app<'a>(&'a self, state: &'a ClusterState, app: &AppId) -> Option<&'a RunSpec> {
+    pub fn app<'a>(&'a self, state: &'a ClusterState, app: &AppId) -> Option<&'a RunSpec> {
         self.apps.get(app).copied().unwrap_or_else(|| state.current(app).map(|current| &current.spec))
     }
 }

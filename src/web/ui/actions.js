@@ -23,6 +23,7 @@ export function describeMoves(outcome) {
   const rest = list.length > 8 ? `, and more to ${list.length - 8} other agents` : '';
   return html`<p>${count ? `${plural(count, 'instance')} ${count === 1 ? 'moves' : 'move'}: ${list.slice(0, 8).join(', ')}${rest}.` : 'No instances move.'}</p>
     ${lost && html`<p><b>Cannot move:</b> ${lost}. The persistent volumes are on this agent.</p>`}
+    ${outcome.apps.filter((it) => it.dataWarning).slice(0, 8).map((it) => html`<p><b>${it.app}:</b> ${it.dataWarning}.</p>`)}
     ${pending ? html`<p><b>Would be pending:</b> ${pending}. No other agent has room.</p>` : !lost && html`<p>Everything fits. Nothing would be pending.</p>`}`;
 }
 
@@ -35,11 +36,14 @@ export function describePlacements(outcome, app) {
 
 const VOLUMES_NAMED = 10;
 
-/** The persistent volumes that an app has, after a sentence about them. Empty without any. */
-async function describeVolumes(app, { container }, sentence) {
-  if (!container?.volumes?.some((it) => it.persistent)) return '';
-  const volumes = (await request('GET', `/v1/volumes?app=${app}`)).volumes.filter((it) => ['inUse', 'stopped'].includes(it.status));
-  const item = ({ id, hostname, reservedBytes }) => html`<li>${id.slice(-8)} on ${hostname}, ${formatMemory(reservedBytes / 2 ** 20)}</li>`;
+/** Which data an app has, according to the masters. */
+const dataOf = async (app) => (await request('GET', `/v1/app-data?app=${app}`)).apps[0] ?? { volumes: [], hostPaths: [], warnings: {} };
+
+const dataNote = (warning) => (warning ? html`<p><b>Data:</b> ${warning}.</p>` : '');
+
+/** The volumes of an app, after a sentence about them. Empty without any. */
+function describeVolumes({ volumes }, sentence) {
+  const item = ({ id, hostname, reservedBytes }) => html`<li>${id.slice(-8)} on ${hostname}${reservedBytes ? `, ${formatMemory(reservedBytes / 2 ** 20)}` : ''}</li>`;
   return volumes.length ? html`<p>${sentence}</p><ul>${volumes.slice(0, VOLUMES_NAMED).map(item)}${volumes.length > VOLUMES_NAMED && html`<li>${volumes.length - VOLUMES_NAMED} more</li>`}</ul>` : '';
 }
 
@@ -67,13 +71,14 @@ export const actions = {
       async preview({ instances }) {
         const change = Number(instances) - current;
         if (!change) return `Now ${current}. Nothing would change.`;
+        const data = await dataOf(app);
         if (change < 0) {
-          const volumes = await describeVolumes(app, cluster.apps.get(app), 'Their data stays for a later scale-up. The app has these persistent volumes:');
-          return html`<p>${plural(-change, 'instance')} would stop after open requests end.</p>${volumes}`;
+          const volumes = describeVolumes(data, 'Their data stays for a later scale-up. The app has these volumes:');
+          return html`<p>${plural(-change, 'instance')} would stop after open requests end.</p>${volumes}${dataNote(data.warnings.onMove)}`;
         }
         // A simulation would show other apps.
-        if (scope()) return `${plural(change, 'more instance')} would start.`;
-        return describePlacements(await whatIf({ scale: { [app]: Number(instances) } }), app);
+        const starts = scope() ? `${plural(change, 'more instance')} would start.` : describePlacements(await whatIf({ scale: { [app]: Number(instances) } }), app);
+        return html`${starts}${dataNote(Number(instances) > 1 && data.warnings.onScaleUp)}`;
       },
     });
   },
@@ -83,15 +88,21 @@ export const actions = {
       title: `Restart ${app}`, text: 'New instances replace the old ones step by step. An old one stops when its open requests have ended.',
       label: 'Restart', done: `Restarting ${app}`,
       toRequest: () => ({ method: 'POST', path: `/v2/apps${app}/restart`, cli: `platformd restart ${app}` }),
+      preview: async () => dataNote((await dataOf(app)).warnings.onRestart),
     });
   },
 
-  deleteApp({ app }, _, { cluster }) {
+  deleteApp({ app }) {
     confirmAction({
       title: `Delete ${app}?`, text: 'All instances stop and its versions are removed. This cannot be undone.',
       label: 'Delete app', isDangerous: true, done: `Deleted ${app}`,
       toRequest: () => ({ method: 'DELETE', path: `/v2/apps${app}?force=true`, cli: `platformd delete ${app}` }),
-      preview: () => describeVolumes(app, cluster.apps.get(app), 'These persistent volumes are deleted after the retention time of their agents, 7 days by default. Until then, "platformd volumes restore" brings them back.'),
+      async preview() {
+        const data = await dataOf(app), [path] = data.hostPaths;
+        const what = data.kind === 'projectVolume' ? 'Once no app of the project mounts it, this volume is' : 'These persistent volumes are';
+        const volumes = describeVolumes(data, `${what} deleted after the agent's retention time, 7 days by default. Until then, "platformd volumes restore" brings the data back.`);
+        return path ? html`${volumes}${dataNote(`${path} stays on its host`)}` : volumes;
+      },
     });
   },
 
@@ -147,6 +158,7 @@ export const actions = {
     confirmAction({
       title: 'Replace this instance?', text: 'It finishes its open requests and stops. Another one starts in its place.', label: 'Replace', done: 'Replacing the instance',
       toRequest: () => ({ method: 'DELETE', path: `/v2/apps${app}/tasks/${task}` }),
+      preview: async () => dataNote((await dataOf(app)).warnings.onRestart),
     });
   },
 

@@ -270,10 +270,24 @@ impl TestApi {
         Self::new(local_master, leadership, AccessControl::default())
     }
 
+    pub fn with_state(state: ClusterState) -> Self {
+        let leadership = Self::default().store.leadership.borrow().clone();
+        Self::starting_at(state, leadership.leader.clone().unwrap(), leadership, AccessControl::default())
+    }
+
     fn new(local_master: Master, leadership: Leadership, access: AccessControl) -> Self {
+        Self::starting_at(ClusterState::default(), local_master, leadership, access)
+    }
+
+    fn starting_at(
+        state: ClusterState,
+        local_master: Master,
+        leadership: Leadership,
+        access: AccessControl,
+    ) -> Self {
         let clock = Arc::new(ManualClock::at(START_MILLIS));
         let store = Arc::new(TestStore {
-            inner: InMemoryStore::new(clock.clone() as Arc<dyn Clock>),
+            inner: InMemoryStore::new(clock.clone() as Arc<dyn Clock>).with_initial_state(state),
             leadership: watch::channel(leadership).0,
             quorum_is_lost: Mutex::default(),
             is_deposed: Mutex::default(),

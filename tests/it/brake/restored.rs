@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use platformd::api_types::brake::{AppDifference, BrakeStatus};
 use platformd::controllers::LivenessLimits;
-use platformd::domain::{AgentId, InstanceId, Level, StoredVolume, TaskId, TaskState, TaskStatus};
+use platformd::domain::{AgentId, InstanceId, Level, StoredVolume, TaskId, TaskState, TaskStatus, Volume};
 use platformd::planner::plan_restored_volumes;
 use platformd::service::app_health;
 use platformd::state::{Command, codec};
@@ -152,5 +152,39 @@ fn plans_which_volumes_the_instances_of_a_restored_app_get() {
         let instances = cluster.counted_instances("/db");
         let adopted = volumes.iter().filter(|it| instances.contains(&it.instance)).count();
         assert_eq!((instances.len(), adopted), (desired as usize, expected.0), "{case:?}");
+    }
+}
+
+#[test]
+fn plans_whether_a_restored_project_has_its_data() {
+    // Whether the agent has the recorded volume and another one, each in use or idle; empty, goes back.
+    let cases = [
+        ((Some(true), None), (0, false)),
+        ((Some(false), None), (0, false)),
+        ((Some(true), Some(false)), (0, false)),
+        ((Some(false), Some(true)), (0, true)),
+        ((Some(false), Some(false)), (0, true)),
+        ((None, Some(true)), (1, false)),
+        ((None, None), (1, false)),
+    ];
+    for (case @ (recorded, other), expected) in cases {
+        let mount =
+            Volume { container_path: "/data".into(), project: Some("data".into()), ..Volume::default() };
+        let db = an_app("/shop/db")
+            .bridged("db:1", &[])
+            .with(|spec| spec.container.as_mut().unwrap().volumes.push(mount));
+        let shop = db.id().project().unwrap();
+        let mut cluster = restored(&[db]);
+        assert!(plan_restored_volumes(&cluster.state).is_empty(), "it would wait for its agent");
+        let own = cluster.state.project_volumes.get(&shop).unwrap().volume.clone();
+        let stored = |(id, has_task): (_, Option<bool>)| {
+            Some(StoredVolume { has_task: has_task?, ..StoredVolume::new(id) })
+        };
+        let volumes =
+            [(own, recorded), (cluster.new_id(&shop), other)].into_iter().filter_map(stored).collect();
+        report_unknown(&mut cluster, &[]);
+        cluster.record(vec![Command::RecordVolumes { agent: AgentId::new("a1"), volumes }]);
+        let plan = plan_restored_volumes(&cluster.state).into_values().next().unwrap_or_default();
+        assert_eq!((plan.empty, plan.goes_back), expected, "{case:?}");
     }
 }

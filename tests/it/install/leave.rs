@@ -1,5 +1,10 @@
 //! `platformd leave`.
 
+use std::io::{Read as _, Write as _};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use platformd::domain::Digest;
+use platformd::testkit::image::{TestImage, remove_containers_of};
 use serde_json::json;
 
 use super::*;
@@ -95,4 +100,85 @@ fn keeps_the_quorum_and_the_state_of_the_last_master() {
     let output = leave(&third, &first, &["--local"]).expect_success();
     assert!(output.contains("The master's state") && third.path(CLUSTER_SECRET).exists(), "{output}");
     assert!(third.path(MASTER_DIR).join("identity.json").exists() && !third.path(SETTINGS).exists());
+}
+
+#[test]
+fn refuses_to_give_up_the_volume_of_a_project() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    let (first, _master, token) = Machine::first();
+    let machine = Machine::new();
+    machine.set_up(&["join", &token]).expect_success();
+    let agent = machine.start(&["agent", "--runtime", "docker", "--proxy", "off"]);
+    let id = machine.agent_id();
+    let volume = json!({"containerPath": "/data", "mode": "RW", "project": "data"});
+    first.deploy(&json!({"id": "/shop/db", "cmd": "exec sleep 600", "cpus": 0.1, "mem": 16, "portDefinitions": [],
+        "taskKillGracePeriodSeconds": 1, "container": {"docker": {"image": image.name()}, "volumes": [volume]}}));
+    let running = leave(&machine, &first, &[]);
+    first.run(&["stop", "shop"]).expect_success();
+    let stopped = leave(&machine, &first, &[]);
+    drop(agent);
+    remove_containers_of(&id);
+    running.expect_error(1, "of /shop on");
+    stopped.expect_error(1, "platformd volumes move");
+    assert!(first.list("agents")[0]["drain"].is_null());
+}
+
+/// Returns the whole response.
+fn send_as_admin(master: &Machine, request: &str, body: &[u8]) -> String {
+    let login = BASE64_STANDARD.encode(master.read("etc/platformd/credentials").lines().last().unwrap());
+    let head = format!(
+        "{request} HTTP/1.1\r\nHost: {}\r\nAuthorization: Basic {login}\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\nConnection: close\r\n\r\n",
+        master.http,
+        body.len()
+    );
+    let (mut stream, mut response) = (std::net::TcpStream::connect(&master.http).unwrap(), String::new());
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
+    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn push_image(master: &Machine) -> Digest {
+    let digest = Digest::of(b"layer");
+    let mut layer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+    layer.write_all(b"layer").unwrap();
+    let layer = layer.finish().unwrap();
+    let config = json!({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": [digest]}});
+    let image = json!({"app": "/web", "config": config.to_string()}).to_string();
+    eventually("the image is stored", || {
+        send_as_admin(master, &format!("PUT /v1/images/layers/{digest}"), &layer);
+        send_as_admin(master, "POST /v1/images", image.as_bytes())
+            .contains("\"isStored\":true")
+            .then_some(digest)
+    })
+}
+
+#[test]
+fn waits_until_another_master_has_each_stored_image() {
+    let (first, _master, _) = Machine::first();
+    let layer = format!("{}.gz", push_image(&first).hex());
+    let removal = json!({"ids": [first.list("members")[0]["id"]]}).to_string();
+    let images = |machine: &Machine| machine.path(MASTER_DIR).join("images");
+    // The layer is out of reach until a file in place of their directory keeps the new masters from copying it.
+    fs::rename(images(&first).join(&layer), first.path("layer")).unwrap();
+    let ((second, _second_master), (third, third_master)) = (first.add_master(&[]), first.add_master(&[]));
+    first.wait_for_voters(3);
+    drop(third_master);
+    first.run(&["members", "remove", &third.cluster]).expect_success();
+    eventually("the second master cannot write", || {
+        let _may_not_exist = fs::remove_dir_all(images(&second));
+        fs::write(images(&second), "").ok()
+    });
+    fs::rename(first.path("layer"), images(&first).join(&layer)).unwrap();
+
+    let mut command = platformd(&["leave", "--root", first.root.path().to_str().unwrap()]);
+    command.env("XDG_CONFIG_HOME", first.path("config"));
+    let mut leaving = Process::spawn(command);
+    leaving.wait_for_text("copy stored images: 1 left");
+    let refusal = send_as_admin(&second, "POST /v1/members/remove", removal.as_bytes());
+    assert!(refusal.starts_with("HTTP/1.1 409") && refusal.contains("cluster.invalid/web"), "{refusal}");
+    fs::remove_file(images(&second)).unwrap();
+    assert!(leaving.wait().success());
+    assert!(images(&second).join(&layer).exists());
 }

@@ -11,6 +11,7 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 
 use super::{decode, parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
+use crate::commands::app_data::announce_restart;
 use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
 use crate::output::table::join;
@@ -61,7 +62,13 @@ pub(super) async fn set(
             join(with_volumes, ", ")
         ))?;
     }
-    report(&store(master, values).await?, &before)
+    let results = store(master, values).await?;
+    let is_changed = |name: &str| {
+        results.iter().any(|it| it.name == name && matches!(it.result, SecretResultKind::Changed))
+    };
+    let restarted = before.iter().filter(|secret| is_changed(&secret.name)).flat_map(|secret| &secret.apps);
+    announce_restart(master, restarted.map(String::as_str).collect()).await;
+    report(&results, &before)
 }
 
 /// Setting the same values twice changes nothing, so the request can be repeated.

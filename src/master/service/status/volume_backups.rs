@@ -36,7 +36,7 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
         let spec = &state.current(app).filter(|current| current.spec.is_backed_up())?.spec;
         let message = format!(
             "{} of its host is in no backup; use a volume, or set backup.enabled to false if that is intended",
-            spec.host_data().next().filter(|_| spec.pod.is_none())?
+            spec.data()?.host_paths().next().filter(|_| spec.pod.is_none())?
         );
         Some(Problem::new(ProblemCode::HostDirectoryUnprotected, Subject::App(app.to_string()), message))
     });

@@ -1,0 +1,139 @@
+//! What commands say about the data that they affect. The masters decide which data an app has.
+
+use std::collections::BTreeSet;
+
+use super::volumes::{name_volumes, purge};
+use crate::client::http::{MasterClient, get_optional};
+use crate::client::marathon::App;
+use crate::output::print_note;
+use crate::output::screen::confirm;
+use crate::output::table::count_of;
+use crate::{ExitError, old_masters};
+use platformd_core::api_types::app_data::{AppDataInfo, AppDataList};
+use platformd_core::api_types::volumes::VolumeInfo;
+use platformd_core::domain::{AppId, DataKind};
+
+/// Maximum number of apps that get a warning.
+const WARNED_MAX: usize = 10;
+
+/// `None` if the master lacks the route.
+async fn get(master: &MasterClient, apps: BTreeSet<&str>) -> Result<Option<Vec<AppDataInfo>>, ExitError> {
+    let path = match apps.first() {
+        None => return Ok(Some(Vec::new())),
+        Some(app) if apps.len() == 1 => format!("/v1/app-data?app={app}"),
+        Some(_) => "/v1/app-data".to_owned(),
+    };
+    let list: Option<AppDataList> = get_optional(master, &path).await?;
+    Ok(list.map(|list| list.apps.into_iter().filter(|it| apps.contains(it.app.as_str())).collect()))
+}
+
+async fn of_apps(master: &MasterClient, apps: &[(AppId, App)]) -> Result<Vec<AppDataInfo>, ExitError> {
+    match get(master, apps.iter().map(|(id, _)| id.as_str()).collect()).await? {
+        Some(data) => Ok(data),
+        None => old_masters::data_of_apps(master, apps).await,
+    }
+}
+
+/// # Errors
+/// If a request fails.
+pub async fn on_agent(master: &MasterClient, agent: &str) -> Result<Vec<AppDataInfo>, ExitError> {
+    match get_optional::<AppDataList>(master, &format!("/v1/app-data?agent={agent}")).await? {
+        Some(list) => Ok(list.apps),
+        None => old_masters::data_on_agent(master, agent).await,
+    }
+}
+
+fn warn(data: &[AppDataInfo], warning: impl Fn(&AppDataInfo) -> Option<String>) {
+    let lines = data.iter().filter_map(|it| Some(format!("{}: {}", it.app, warning(it)?)));
+    lines.take(WARNED_MAX).for_each(|line| print_note(&line));
+}
+
+/// Names the host paths that stay behind.
+pub fn announce_move(data: &[AppDataInfo]) {
+    warn(data, |it| it.warnings.on_move.clone());
+}
+
+pub(super) async fn announce_restart(master: &MasterClient, apps: BTreeSet<&str>) {
+    let data = get(master, apps).await.ok().flatten().unwrap_or_default();
+    warn(&data, |it| it.warnings.on_restart.clone().filter(|_| it.running > 0));
+}
+
+/// Asks on a terminal before several instances share a volume. Elsewhere, the response to the change has the warning.
+pub(super) async fn confirm_scale_up(
+    master: &MasterClient,
+    app: &AppId,
+    instances: u32,
+) -> Result<(), ExitError> {
+    if instances > 1
+        && let Ok(Some(data)) = get(master, [app.as_str()].into()).await
+        && let Some(data) = data.first().filter(|it| it.kind.is_volume())
+        && let Some(warning) = &data.warnings.on_scale_up
+    {
+        return confirm(&format!("{app}: {warning}. Allow {instances} instances?"));
+    }
+    Ok(())
+}
+
+/// Names the data that goes out of use if apps scale to `instances`. Returns whether a volume is among it.
+pub(super) async fn announce_scaling(master: &MasterClient, apps: &[(AppId, App)], instances: u32) -> bool {
+    let stopped = |it: &AppDataInfo| (it.running as u64).saturating_sub(instances.into());
+    // The oldest masters cannot list volumes, and keep them as well.
+    let mut data = of_apps(master, apps).await.unwrap_or_default();
+    data.retain(|it| stopped(it) > 0);
+    announce_move(&data);
+    data.retain(|it| !it.volumes.is_empty());
+    for app in &data {
+        let (count, names) = (count_of(stopped(app), "instance"), name_volumes(&app.volumes));
+        let what = match app.kind {
+            DataKind::ProjectVolume => format!("of {} with data in {names}", app.app),
+            _ if instances == 0 => format!("with {names}"),
+            _ => format!("with data, among {names}"),
+        };
+        print_note(&format!("this stops {count} {what}; the data stays for a later scale-up"));
+    }
+    !data.is_empty()
+}
+
+/// Names the data that a deletion affects, except the volumes of `deleted_projects`. Returns whether there may be a
+/// volume, and those to purge afterwards.
+pub(super) async fn announce_deletion(
+    master: &MasterClient,
+    apps: &[(AppId, App)],
+    deleted_projects: &BTreeSet<AppId>,
+    is_purge: bool,
+) -> Result<(bool, Vec<VolumeInfo>), ExitError> {
+    let data = match of_apps(master, apps).await {
+        Ok(data) => data,
+        Err(error) if is_purge => return Err(error),
+        Err(_) => {
+            print_note(
+                "cannot list the persistent volumes; older masters delete them with their app, at once",
+            );
+            return Ok((true, Vec::new()));
+        }
+    };
+    let has_volume = data.iter().any(|it| !it.volumes.is_empty());
+    warn(&data, |it| Some(format!("the data in {} stays on its host", it.host_paths.first()?)));
+    let (shared, own): (Vec<_>, Vec<_>) = data.into_iter().partition(|it| it.kind == DataKind::ProjectVolume);
+    warn(&shared, |it| {
+        let volume = it.volumes.first().filter(|volume| !deleted_projects.contains(&volume.app))?.describe();
+        Some(format!(
+            "the data stays in volume {volume}; once no app mounts that, it is deleted after the agent's --volume-retention"
+        ))
+    });
+    let volumes: Vec<VolumeInfo> = own.into_iter().flat_map(|it| it.volumes).collect();
+    if volumes.is_empty() {
+        return Ok((has_volume, volumes));
+    }
+    let names = name_volumes(&volumes);
+    if is_purge {
+        // Fails before anything is deleted if the cluster cannot purge.
+        purge(master, Vec::new()).await?;
+        print_note(&format!("this deletes the data of {names} for good"));
+        return Ok((true, volumes));
+    }
+    print_note(&format!(
+        "this deletes {names} after the agent's --volume-retention; until then, 'platformd volumes restore' undoes it"
+    ));
+    Ok((true, Vec::new()))
+}

@@ -1,0 +1,39 @@
+//! `/v1/app-data`
+
+use serde::{Deserialize, Serialize};
+
+use super::volumes::VolumeInfo;
+use crate::domain::{AppId, DataKind};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AppDataList {
+    pub apps: Vec<AppDataInfo>,
+    pub apps_omitted: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AppDataInfo {
+    pub app: AppId,
+    pub kind: DataKind,
+    /// Empty until the app has run.
+    pub volumes: Vec<VolumeInfo>,
+    pub host_paths: Vec<String>,
+    /// Instances that have a task.
+    pub running: usize,
+    pub warnings: DataWarnings,
+}
+
+/// What a user should know before an operation.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DataWarnings {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_move: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_restart: Option<String>,
+    /// `None` if the app has several instances already.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_scale_up: Option<String>,
+}
