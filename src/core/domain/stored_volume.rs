@@ -1,5 +1,6 @@
 //! Persistent volumes as they exist on an agent's disk. The volumes of one instance are handled together, under its id.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub const VOLUME_PATHS_MAX: usize = 32;
 
 /// Source: `NAME_MAX` of Linux.
 const FILE_NAME_BYTES_MAX: usize = 255;
+
+/// Each directory of a project's volume, with the `name` of the Compose volume that it holds.
+pub type ProjectDirectories = BTreeMap<String, Option<String>>;
 
 /// What an agent reports about a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

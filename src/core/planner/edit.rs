@@ -48,6 +48,10 @@ pub struct Definitions {
     pub paths: BTreeMap<AppId, String>,
     /// Removes everything in `groups` that is not defined here.
     pub prune: bool,
+    /// Apps that `prune` leaves as they are.
+    pub keep: std::collections::BTreeSet<AppId>,
+    /// By project. Recorded together with the deployment.
+    pub directories: BTreeMap<AppId, crate::domain::ProjectDirectories>,
     /// Set together with the deployment.
     pub secrets: Vec<(String, crate::state::SecretChange)>,
 }

@@ -32,8 +32,8 @@ use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, Completion, DeploymentId, Goal, GroupSettings, InstanceId,
-    JobId, Level, PinnedImages, PortRanges, Quota, RolloutPhase, RoutedPort, RunSpec, SpecVersion, Step,
-    TaskId, TaskState, Timestamp, TrafficMode,
+    JobId, Level, PinnedImages, PortRanges, ProjectDirectories, Quota, RolloutPhase, RoutedPort, RunSpec,
+    SpecVersion, Step, TaskId, TaskState, Timestamp, TrafficMode,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -110,6 +110,9 @@ pub struct ClusterState {
     /// Written by `ChangeRecovery`.
     #[serde(skip_serializing_if = "super::Recoveries::is_empty")]
     pub recoveries: super::Recoveries,
+    /// By project (`RecordDirectories`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub(super) project_directories: Table<AppId, ProjectDirectories>,
     /// By role (`SetQuota`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub quotas: Table<String, Quota>,

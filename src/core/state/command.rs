@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, AutoscalePolicy, ClusterId, DeploymentId,
     ErrorRate, Evidence, Fallback, Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId,
-    Level, PinnedImages, Plan, PortRanges, Quota, Reserved, Resources, RolloutPhase, RunCause, RunId,
-    ScaleCause, Schedule, SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
+    Level, PinnedImages, Plan, PortRanges, ProjectDirectories, Quota, Reserved, Resources, RolloutPhase,
+    RunCause, RunId, ScaleCause, Schedule, SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{
     AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow,
@@ -335,6 +335,8 @@ pub enum Command {
     /// A step in the recovery of a volume, or the record of its loss. Proposed by `service` and `controllers`, from
     /// [`Level::V0_4`] on.
     ChangeRecovery(Box<super::RecoveryChange>),
+    /// Follows the start of `deployment`, and is ignored if that was refused. Proposed by `service`, from [`Level::V0_4`] on.
+    RecordDirectories { deployment: DeploymentId, project: AppId, directories: ProjectDirectories },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -527,6 +529,7 @@ impl Command {
             Self::RenameVolume { .. } => "rename_volume",
             Self::AttachVolume { .. } => "attach_volume",
             Self::AdoptVolume { .. } => "adopt_volume",
+            Self::RecordDirectories { .. } => "record_directories",
             Self::SetProjectVolume { .. } => "set_project_volume",
             Self::ChangeBackups(_) => "change_backups",
             Self::MoveVolume(_) => "move_volume",

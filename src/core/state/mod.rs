@@ -29,6 +29,7 @@ pub mod joins;
 pub mod kv;
 mod owner;
 pub mod packed;
+mod project_directories;
 mod project_volumes;
 mod quotas;
 mod receivers;

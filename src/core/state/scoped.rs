@@ -91,6 +91,12 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
     follow(&mut view.project_volumes, &old.project_volumes, &new.project_volumes, |project, row| {
         scope.covers_path(project.as_str()).then(|| Arc::clone(row))
     });
+    follow(
+        &mut view.project_directories,
+        &old.project_directories,
+        &new.project_directories,
+        |project, row| scope.covers_path(project.as_str()).then(|| Arc::clone(row)),
+    );
     follow(&mut view.secrets, &old.secrets, &new.secrets, |name, row| {
         scope.covers_secret(name).then(|| Arc::clone(row))
     });

@@ -204,7 +204,13 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::StoreImage { name, config, layers } => images::store(state, name, *config, layers, record),
         Command::RemoveImages { images } => state.remove_images(images),
         Command::ExtendDeadline { app } => rollouts::record_progress(state, app),
-        Command::RecordVolumes { agent, volumes } => volumes::record_report(state, agent, volumes, record),
+        Command::RecordVolumes { agent, volumes } => {
+            volumes::record_report(state, agent, volumes, record);
+            state.forget_unused_directories();
+        }
+        Command::RecordDirectories { deployment, project, directories } => {
+            state.record_directories(deployment, project, directories);
+        }
         Command::PurgeVolumes { volumes, stop_tasks } => volumes::purge(state, volumes, *stop_tasks, record),
         Command::RenameVolume { agent, volume, to } => volumes::rename(state, agent, volume, to, record),
         Command::AttachVolume { agent, volume, replace } => {

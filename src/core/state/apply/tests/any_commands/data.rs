@@ -173,6 +173,11 @@ pub(super) fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Opt
             let volume = pick(&state.persistent_volumes(Some(&project)), b).filter(|_| c % 4 != 0);
             Command::SetProjectVolume { project, volume: volume.map(|it| (it.agent, it.instance)) }
         }
+        23 if b % 4 == 0 => Command::RecordDirectories {
+            deployment: state.deployments.values().next()?.id.clone(),
+            project: app_id("/shop"),
+            directories: [("data".to_owned(), Some(name))].into(),
+        },
         23 => {
             project_database().cmd(&format!("{}", c % 3)).put(state, deployment(&format!("d{}", state.index)))
         }
