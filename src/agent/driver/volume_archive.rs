@@ -1,11 +1,14 @@
 //! Writes the persistent volumes of an instance as a tar archive, and creates them from one. All functions block.
 //!
-//! An archive has one directory per volume, named like its `containerPath`. Owners are numbers.
+//! An archive has one directory per volume, named like its `containerPath`. Owners are numbers. An import also reads
+//! gzip, and archives with the content of one directory.
+
+mod gzip;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Component, Path, PathBuf};
 
@@ -15,7 +18,8 @@ use super::task_dir::{self, PRIVATE, walk};
 use super::volume_attributes::{self, Attributes};
 use platformd_base::env::fs::{free_bytes, sync_dir};
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::VOLUME_PATHS_MAX;
+use platformd_core::domain::validate::project::{DIRECTORY_RULE, is_directory_name};
+use platformd_core::domain::{VOLUME_PATHS_MAX, format_size};
 
 /// Beside the volumes, the directory of an unfinished import.
 pub(crate) const STAGING: &str = ".import";
@@ -25,6 +29,9 @@ const HEADER_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum memory for the directories of an archive, whose modes are set at the end.
 const DIRECTORY_BYTES_MAX: usize = 256 << 20;
+
+/// Maximum size of what follows the last entry of a packed archive.
+const PADDING_BYTES_MAX: u64 = 64 << 20;
 
 /// An import leaves this much of the disk free.
 pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
@@ -116,12 +123,40 @@ impl<W: Write> Write for Closable<W> {
 /// # Errors
 /// `StorageFull` if the disk is too small. Any other kind may be caused by the archive.
 pub fn import(dir: &Path, input: impl Read) -> io::Result<()> {
+    create(dir, |staging| decompress_and_unpack(staging, input, Layout::Volume))
+}
+
+/// As [`import`], for an archive whose top is the content of `directory`.
+///
+/// # Errors
+/// As [`import`].
+pub fn import_directory(dir: &Path, directory: &str, input: impl Read) -> io::Result<()> {
+    if !is_directory_name(directory) {
+        return Err(invalid(&format!("the directory {DIRECTORY_RULE}")));
+    }
+    create(dir, |staging| {
+        let root = staging.join(directory);
+        fs::create_dir(&root)?;
+        // The mode of a new directory of a project, for an archive without the entry `.`.
+        fs::set_permissions(&root, Permissions::from_mode(0o755))?;
+        decompress_and_unpack(&root, input, Layout::Directory)
+    })
+}
+
+/// What the top of an archive stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    Volume,
+    Directory,
+}
+
+fn create(dir: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let parent = dir.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let staging = parent.join(STAGING);
     task_dir::remove(&staging).map_err(io::Error::other)?;
     fs::DirBuilder::new().recursive(true).mode(0o711).create(parent)?;
     fs::DirBuilder::new().mode(PRIVATE).create(&staging)?;
-    let imported = unpack(&staging, input).and_then(|()| {
+    let imported = fill(&staging).and_then(|()| {
         rustix::fs::syncfs(File::open(&staging)?)?;
         fs::rename(&staging, dir)?;
         sync_dir(parent)
@@ -130,6 +165,22 @@ pub fn import(dir: &Path, input: impl Read) -> io::Result<()> {
         let _ = task_dir::remove(&staging);
     }
     imported
+}
+
+fn decompress_and_unpack(root: &Path, mut input: impl Read, layout: Layout) -> io::Result<()> {
+    let mut start = Vec::new();
+    input.by_ref().take(gzip::MAGIC.len() as u64).read_to_end(&mut start)?;
+    let mut input = start.as_slice().chain(input);
+    if start != gzip::MAGIC {
+        return unpack(root, &mut input, layout);
+    }
+    let mut input = gzip::GzipReader::new(BufReader::new(input));
+    unpack(root, &mut input, layout)?;
+    // The checksum comes after the last entry.
+    if io::copy(&mut input.take(PADDING_BYTES_MAX), &mut io::sink())? == PADDING_BYTES_MAX {
+        return Err(invalid("other data follows the end of the archive; create it again"));
+    }
+    Ok(())
 }
 
 /// Fails at the end of the input, which a reader of a complete archive never reaches.
@@ -142,7 +193,7 @@ impl<R: Read> Read for Input<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.input.read(buffer)?;
         if count == 0 && !buffer.is_empty() {
-            return Err(invalid("the archive is incomplete"));
+            return Err(incomplete());
         }
         let left = self.bytes_left.get().checked_sub(count as u64);
         self.bytes_left.set(left.ok_or_else(|| invalid("an entry has more than 4 MiB of headers"))?);
@@ -157,7 +208,7 @@ struct Directory {
     attributes: Attributes,
 }
 
-fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
+fn unpack(root: &Path, input: &mut dyn Read, layout: Layout) -> io::Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     let bytes_left = Cell::new(HEADER_BYTES_MAX);
     let mut archive = Archive::new(Input { input, bytes_left: &bytes_left });
@@ -167,12 +218,19 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
     archive.set_overwrite(false);
     let (mut directories, mut directory_bytes) = (Vec::new(), 0);
     for entry in archive.entries()? {
-        let mut entry = entry.map_err(|error| {
-            invalid(&format!("expected an uncompressed tar archive: {:.200}", error.to_string()))
+        let mut entry = entry.map_err(|error| match error.kind() {
+            // These come from the input, and name their cause.
+            io::ErrorKind::InvalidData => error,
+            _ => invalid(&format!(
+                "expected an uncompressed tar archive, or one packed with gzip: {:.200}",
+                error.to_string()
+            )),
         })?;
         bytes_left.set(u64::MAX);
         let name = entry.path()?.into_owned();
-        if let Some(directory) = unpack_entry(root, &name, &mut entry).map_err(|error| at(&name, &error))? {
+        if let Some(directory) =
+            unpack_entry(root, &name, &mut entry, layout).map_err(|error| at(&name, &error))?
+        {
             directory_bytes += size_of::<Directory>() + directory.path.as_os_str().len();
             directory_bytes +=
                 directory.attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
@@ -183,7 +241,9 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
         }
         bytes_left.set(HEADER_BYTES_MAX);
     }
-    if !(1..=VOLUME_PATHS_MAX).contains(&fs::read_dir(root)?.count()) {
+    if layout == Layout::Directory {
+        check_content(root, &directories)?;
+    } else if !(1..=VOLUME_PATHS_MAX).contains(&fs::read_dir(root)?.count()) {
         return Err(invalid(&format!(
             "expected 1 to {VOLUME_PATHS_MAX} directories at the top of the archive"
         )));
@@ -200,12 +260,31 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
     Ok(())
 }
 
+/// Refuses the two mistakes after which an app would find no data, and start empty.
+fn check_content(root: &Path, directories: &[Directory]) -> io::Result<()> {
+    let top = fs::read_dir(root)?.take(2).collect::<io::Result<Vec<_>>>()?;
+    let has_root_entry = directories.iter().any(|it| it.path == root);
+    match top.as_slice() {
+        [] => Err(invalid("the archive is empty; check the name of the volume that it was made from")),
+        [only] if !has_root_entry && only.file_type()?.is_dir() => Err(invalid(&format!(
+            "the archive has the directory {:?} instead of its content; create it with 'tar -C DIRECTORY -c .'",
+            only.file_name()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns a directory whose mode and owner are still to be set.
-fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Directory>> {
+fn unpack_entry(
+    root: &Path,
+    name: &Path,
+    entry: &mut Entry<'_, impl Read>,
+    layout: Layout,
+) -> io::Result<Option<Directory>> {
     let (kind, path) = (entry.header().entry_type(), resolve(root, name)?);
     match kind {
         EntryType::XGlobalHeader => return Ok(None),
-        EntryType::Directory if path == root => return Ok(None),
+        EntryType::Directory if path == root && layout == Layout::Volume => return Ok(None),
         EntryType::Directory => {
             fs::create_dir_all(&path)?;
             let attributes = volume_attributes::of_entry(entry)?;
@@ -215,8 +294,10 @@ fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> i
             return Ok(Some(Directory { path, mode: header.mode()? & 0o7777, owner, attributes }));
         }
         // Tasks get what is at the top, so a link there would give them a directory of the host.
-        _ if path == root || path.parent() == Some(root) => {
-            return Err(invalid("expected only directories at the top, one for each containerPath"));
+        _ if path == root || (layout == Layout::Volume && path.parent() == Some(root)) => {
+            return Err(invalid(
+                "expected only directories at the top, one for each containerPath; pass --directory if this is the content of one",
+            ));
         }
         EntryType::Link => drop(resolve(root, &entry.link_name()?.unwrap_or_default())?),
         EntryType::Symlink | EntryType::GNUSparse | EntryType::Regular | EntryType::Continuous => {}
@@ -224,8 +305,13 @@ fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> i
     }
     // The size of a sparse file includes its holes.
     let bytes = if kind == EntryType::GNUSparse { entry.header().entry_size()? } else { entry.size() };
-    if bytes.saturating_add(FREE_BYTES_MIN) > free_bytes(root)? {
-        return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little free space"));
+    let (needed, free) = (bytes.saturating_add(FREE_BYTES_MIN), free_bytes(root)?);
+    if needed > free {
+        let (needed, free) = (format_size(needed), format_size(free));
+        let text = format!(
+            "the disk has too little free space ({needed} needed, {free} left); free some, or use another agent"
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     let attributes = volume_attributes::of_entry(entry)?;
     entry.unpack_in(root)?;
@@ -246,6 +332,10 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
         }
     }
     Ok(path)
+}
+
+fn incomplete() -> io::Error {
+    invalid("the archive is incomplete; create or copy it again")
 }
 
 fn invalid(text: &str) -> io::Error {

@@ -46,6 +46,8 @@ impl Default for Transfers {
 pub(super) struct TransferQuery {
     /// Set for a move. The digest of the archive becomes the result of this job.
     job: Option<String>,
+    /// Set for an import whose archive has the content of this one directory.
+    directory: Option<String>,
 }
 
 impl TransferQuery {
@@ -125,9 +127,13 @@ pub(super) async fn import(
         }
         archive
     };
-    let view = Arc::clone(&context.view);
+    let (view, directory) = (Arc::clone(&context.view), query.directory.clone());
     let unpack = env::blocking(move || {
-        let imported = volume_archive::import(&dir, ChunkReader { chunks, current: Bytes::new() });
+        let input = ChunkReader { chunks, current: Bytes::new() };
+        let imported = match directory {
+            Some(directory) => volume_archive::import_directory(&dir, &directory, input),
+            None => volume_archive::import(&dir, input),
+        };
         view.volumes_changed.notify_one();
         drop(permit);
         imported

@@ -8,7 +8,7 @@ mod inputs;
 mod parameters;
 mod pod;
 mod port_labels;
-mod project;
+pub mod project;
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};

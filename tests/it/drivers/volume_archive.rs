@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-use platformd::agent::driver::volume_archive::{export, import};
+use platformd::agent::driver::volume_archive::{export, import, import_directory};
 use tar::{Builder, EntryType, Header};
 
 fn archive_of(dir: &Path) -> Vec<u8> {
@@ -108,4 +108,61 @@ fn interrupted_export_cannot_be_imported() {
     assert!(
         import(&dir.path().join("to"), archive.as_slice()).unwrap_err().to_string().contains("incomplete")
     );
+}
+
+/// The output of a script that runs in `dir`.
+fn output_of(dir: &Path, script: &str) -> Vec<u8> {
+    let output = std::process::Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    output.stdout
+}
+
+#[test]
+fn imports_one_directory_as_tar_and_gzip_write_it() {
+    let (from, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    output_of(from.path(), "mkdir base; echo rows >a; ln a base/b; ln -s base link; chmod 750 .");
+    if rustix::process::geteuid().is_root() {
+        chown(from.path(), Some(999), Some(998)).unwrap();
+    }
+    let scripts = [
+        "tar -c .",
+        "tar --format=pax -cz .",
+        "tar -cz .; head -c 5000 /dev/zero",
+        "tar -c . | head -c 700 | gzip; tar -c . | tail -c +701 | gzip",
+    ];
+    for (at, script) in scripts.into_iter().enumerate() {
+        let to = volumes.path().join(at.to_string());
+        import_directory(&to, "db", output_of(from.path(), script).as_slice()).unwrap();
+        let describe = |path: &Path| path.metadata().map(|it| (it.mode(), it.uid(), it.gid())).unwrap();
+        assert_eq!(describe(&to.join("db")), describe(from.path()), "{script}");
+        assert_eq!(fs::read_to_string(to.join("db/link/b")).unwrap(), "rows\n");
+        assert_eq!(to.join("db/a").metadata().unwrap().nlink(), 2);
+    }
+}
+
+#[test]
+fn refuses_a_directory_that_is_cut_damaged_empty_or_too_large() {
+    let (from, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let packed = output_of(from.path(), "mkdir data empty; seq 300 >data/rows; tar -C data -cz .");
+    let refuses = |directory: &str, archive: &[u8], expected: &str| {
+        let error =
+            import_directory(&volumes.path().join("new"), directory, archive).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error} instead of {expected}");
+        assert_eq!(fs::read_dir(&volumes).unwrap().count(), 0, "{error}");
+    };
+    for length in 0..packed.len() {
+        refuses("db", &packed[..length], "incomplete");
+    }
+    let mut damaged = packed.clone();
+    damaged[packed.len() - 6] ^= 1;
+    refuses("db", &damaged, "damaged");
+    refuses("../db", &packed, "must be a name");
+    refuses("db", &output_of(from.path(), "tar -C empty -c ."), "is empty");
+    refuses("db", &output_of(from.path(), "tar -c data"), "instead of its content");
+    refuses("db", &archive_with(&[(EntryType::Symlink, ".", "elsewhere")]), "only directories");
+    let mut huge = Header::new_gnu();
+    huge.set_path("rows").unwrap();
+    huge.set_size(1 << 60);
+    huge.set_cksum();
+    refuses("db", huge.as_bytes(), "too little free space");
 }

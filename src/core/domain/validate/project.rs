@@ -7,6 +7,8 @@ use crate::domain::{AppId, Network, RunSpec, UnreachableStrategy};
 /// Source: the longest label in DNS.
 const ALIAS_BYTES_MAX: usize = 63;
 const DIRECTORY_BYTES_MAX: usize = 100;
+pub const DIRECTORY_RULE: &str =
+    "must be a name of at most 100 letters, digits, '_', '-' and '.', not starting with '.'";
 
 /// A job or a pod has no `id`.
 pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violations) {
@@ -33,9 +35,7 @@ pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violati
         let Some(directory) = &volume.project else { continue };
         let path = format!("{path}/project");
         violations.require(is_in_group, &path, needs_group);
-        let message =
-            "must be a name of at most 100 letters, digits, '_', '-' and '.', not starting with '.'";
-        violations.require(is_name(directory, DIRECTORY_BYTES_MAX), &path, message);
+        violations.require(is_directory_name(directory), &path, DIRECTORY_RULE);
     }
     if spec.needs_project_volume() {
         let message = "must not have both persistent volumes and data of the project; use one kind";
@@ -64,6 +64,11 @@ pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violati
         let message = "does not work with persistent volumes, everyAgent or a canary; remove it";
         violations.require(is_plain, "/completion", message);
     }
+}
+
+/// Whether the volume of a project can have such a directory.
+pub fn is_directory_name(text: &str) -> bool {
+    is_name(text, DIRECTORY_BYTES_MAX)
 }
 
 fn is_name(text: &str, bytes_max: usize) -> bool {
