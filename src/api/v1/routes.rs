@@ -443,6 +443,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("POST /v1/volumes", Admin, volumes::import, "Create an unclaimed volume from a tar archive")
             .parameter("app", STRING, "The app that is to get the volume")
             .parameter("agent", STRING, "Id or host name of the agent that stores it")
+            .parameter("directory", STRING, "The one directory whose content the archive has")
             .parameter("replace", STRING, "The volume that it is to replace")
             .parameter("add", FLAG, "It is to wait for a scale-up")
             .parameter("dryRun", FLAG, "Only check that the app could get the volume")

@@ -125,18 +125,12 @@ pub enum VolumesCommand {
         /// File to create; '-' is the standard output
         file: PathBuf,
     },
-    /// Create a volume from a tar file, and give it to an app
+    /// Create a volume from a tar file, and give it to an app or a project
     Import {
         #[command(flatten)]
         master: MasterAddress,
-        /// File to read; '-' is the standard input
-        file: PathBuf,
-        /// App that gets the volume
-        #[arg(long)]
-        app: String,
-        /// Id or host name of the agent that stores the volume
-        #[arg(long)]
-        agent: String,
+        #[command(flatten)]
+        source: transfer::ImportFlags,
         #[command(flatten)]
         flags: RestoreFlags,
     },
@@ -180,8 +174,8 @@ pub(crate) async fn run(command: VolumesCommand) -> Result<(), ExitError> {
         VolumesCommand::Export { master, volume, file } => {
             transfer::export(&master.connect()?, &volume, &file).await
         }
-        VolumesCommand::Import { master, file, app, agent, flags } => {
-            transfer::import(&master.connect()?, &file, &app, &agent, flags).await
+        VolumesCommand::Import { master, source, flags } => {
+            transfer::import(&master.connect()?, &source, flags).await
         }
     }
 }
@@ -226,7 +220,7 @@ async fn list(master: &MasterClient, app: Option<&str>, format: OutputFormat) ->
     if format == OutputFormat::Json {
         return response.print();
     }
-    let VolumeList { volumes, volumes_omitted } = response.decode(master)?;
+    let VolumeList { volumes, volumes_omitted, .. } = response.decode(master)?;
     print(&format_table(&volumes, COLUMNS, now(), format, &Screen::stdout()))?;
     if volumes_omitted > 0 {
         print_note(&format!("{volumes_omitted} more volumes exist; name an app to see its volumes"));
@@ -250,7 +244,12 @@ async fn attach(
     app: Option<String>,
     flags: &RestoreFlags,
 ) -> Result<VolumeInfo, ExitError> {
-    let request = Json::of(&RestoreRequest { app, replace: flags.replace.clone(), add: flags.add });
+    let request = Json::of(&RestoreRequest {
+        app,
+        replace: flags.replace.clone(),
+        add: flags.add,
+        ..RestoreRequest::default()
+    });
     let response = send(master, Method::POST, &volume_path(name, "restore"), Some(request)).await?;
     let volume: VolumeInfo = body_of(master, response)?;
     print(&format!(
