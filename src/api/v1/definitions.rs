@@ -55,6 +55,8 @@ pub(crate) async fn deploy(
         let extras = extras.map_err(|violations| not_valid(&AppError::NotValid(violations), &warnings))?;
         let definitions = (extras.is_empty() || !body.definitions.is_empty()).then_some(definitions);
         let definitions = definitions.transpose().map_err(|error| not_valid(&error, &warnings))?;
+        let definitions =
+            definitions.map(|it| Definitions { keep: body.keep, directories: body.directories, ..it });
         Ok((definitions, extras, warnings, secrets, (body.dry_run, body.prune)))
     };
     let (mut definitions, extras, warnings, secrets, (is_dry_run, prune)) =

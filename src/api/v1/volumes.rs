@@ -19,8 +19,12 @@ use crate::extract::{JsonBytes, Query};
 use crate::wire::decode::parse_body;
 use platformd_base::env::{blocking, random_uuid};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
-use platformd_core::domain::{AppId, InstanceId};
-use platformd_master::service::{RestoreMode, check_restore, find_agent, find_volume, volume_agent};
+use platformd_core::domain::validate::project::{DIRECTORY_RULE, is_directory_name};
+use platformd_core::domain::{AgentInfo, AppId, InstanceId, Level};
+use platformd_core::state::ClusterState;
+use platformd_master::service::{
+    RestoreMode, ServiceError, check_restore, find_volume, restore_agent, volume_agent,
+};
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -45,6 +49,14 @@ pub(super) fn restore_mode(replace: Option<&str>, add: bool) -> Result<RestoreMo
     }
 }
 
+/// As [`restore_mode`], for a volume that has only some directories of a project.
+fn merge_mode(replace: Option<&str>, add: bool) -> Result<RestoreMode, ApiError> {
+    if add {
+        return Err(bad_request("A project has one volume; leave out 'add'"));
+    }
+    Ok(replace.map_or(RestoreMode::Directories, |name| RestoreMode::Replace(name.to_owned())))
+}
+
 fn agent_path(instance: &InstanceId) -> String {
     format!("/v1/volumes/{}", utf8_percent_encode(instance.as_str(), NON_ALPHANUMERIC))
 }
@@ -53,7 +65,11 @@ fn agent_path(instance: &InstanceId) -> String {
 pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let app = query.get("app").map(parse_app).transpose()?;
     let view = context.read(query.is_stale()).await?;
-    let work = move || VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
+    let work = move || {
+        let project = app.as_ref().filter(|app| view.level() >= Level::V0_4 && !view.apps.contains(*app));
+        let directories = project.map(|project| view.directories_of_project(project));
+        VolumeList { directories, ..VolumeList::of(&view, &view.persistent_volumes(app.as_ref())) }
+    };
     Ok(Json(blocking(work).await).into_response())
 }
 
@@ -75,7 +91,8 @@ pub(crate) async fn restore(
 ) -> Result<Response, ApiError> {
     let request: RestoreRequest = if bytes.is_empty() { RestoreRequest::default() } else { decode(&bytes)? };
     let app = request.app.as_deref().map(parse_app).transpose()?;
-    let mode = restore_mode(request.replace.as_deref(), request.add)?;
+    let (replace, add) = (request.replace.as_deref(), request.add);
+    let mode = if request.merge { merge_mode(replace, add)? } else { restore_mode(replace, add)? };
     let volume = context.service.restore_volume(&caller, &name, app, &mode).await?;
     Ok(Json(VolumeInfo::of(&context.store().snapshot(), &volume)).into_response())
 }
@@ -102,19 +119,60 @@ pub(crate) async fn export(
     Ok(response)
 }
 
+/// Finds what would fail the import of one directory only after its upload.
+fn check_directory(
+    state: &ClusterState,
+    agent: &AgentInfo,
+    app: &AppId,
+    directory: &str,
+    mode: &RestoreMode,
+) -> Result<(), ApiError> {
+    if !is_directory_name(directory) {
+        return Err(bad_request(format!("The directory {DIRECTORY_RULE}")));
+    }
+    // An older agent would ignore the parameter.
+    if agent.level < Level::V0_4 {
+        let message = format!(
+            "Agent {} is too old to import one directory; upgrade it to the masters' version",
+            agent.hostname
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    if state.level() < Level::V0_4 {
+        return Err(ServiceError::NeedsLevel(Level::V0_4).into());
+    }
+    if *mode == RestoreMode::Directories
+        && let Some(present) = state.project_volumes.get(app)
+        && let Some(content) =
+            state.persistent_volume(&present.agent, &present.volume).and_then(|it| it.content)
+        && content.paths.iter().any(|path| path == directory)
+    {
+        let message = format!(
+            "Project '{app}' already has the directory '{directory}'. Pass --replace {} to replace it; the others stay",
+            present.volume.short()
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    Ok(())
+}
+
 /// Creates an unclaimed volume, if `app` could then get it. With `dryRun`, only checks that.
 pub(crate) async fn import(
     State(context): State<Context>,
     query: Query,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let required =
-        |name: &str| query.get(name).ok_or_else(|| bad_request(format!("The parameter '{name}' is missing")));
-    let app = parse_app(required("app")?)?;
+    let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
+    let (directory, replace, add) = (query.get("directory"), query.get("replace"), query.flag("add", false));
     let view = context.read(/* stale */ true).await?;
-    let agent = find_agent(&view, required("agent")?)?;
-    check_restore(&view, &agent, &app, &restore_mode(query.get("replace"), query.flag("add", false))?)?;
+    let is_merged = directory.is_some() && !view.apps.contains(&app);
+    let mode = if is_merged { merge_mode(replace, add)? } else { restore_mode(replace, add)? };
+    let agent = restore_agent(&view, query.get("agent"), &app, &mode)?;
+    check_restore(&view, &agent, &app, &mode)?;
     let agent = Arc::clone(&volume_agent(&view, &agent)?.info);
+    if let Some(directory) = directory {
+        check_directory(&view, &agent, &app, directory, &mode)?;
+    }
     drop(view);
     if query.flag("dryRun", false) {
         return Ok(Json(VolumeList::default()).into_response());
@@ -127,7 +185,8 @@ pub(crate) async fn import(
     }
     let _permit = logs::permit()?;
     let instance = InstanceId::new_id(&app, random_uuid());
-    let upload = Request::put(agent_path(&instance)).body(request.into_body());
+    let parameters = directory.map(|directory| format!("?directory={directory}")).unwrap_or_default();
+    let upload = Request::put(agent_path(&instance) + &parameters).body(request.into_body());
     let upload = upload.map_err(|error| bad_request(error.to_string()))?;
     context.agents().send(&agent, upload, IMPORT_TIMEOUT).await?;
     let volume = context.service.wait_for_volume(&agent.id, &instance).await?;

@@ -13,6 +13,7 @@ mod process;
 #[cfg(test)]
 mod tests;
 mod traefik;
+mod volume_names;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ use crate::client::http::explain_code;
 use platformd_core::api_types::definitions::DeployRequest;
 use platformd_core::domain::container::parameter::needs_permission;
 use platformd_core::domain::{
-    Access, AccessRole, AppId, Architecture, RunSpec, Violation, confinement, validate,
+    Access, AccessRole, AppId, Architecture, ProjectDirectories, RunSpec, Violation, confinement, validate,
 };
 use platformd_wire::app::{decode_app, warnings_about};
 
@@ -87,8 +88,9 @@ pub struct Cluster {
     pub ports: BTreeMap<u16, AppId>,
     /// The ports on which `platformd dev` itself listens.
     pub api_ports: BTreeSet<u16>,
-    /// The directories of the project's volume.
-    pub directories: BTreeSet<String>,
+    pub directories: ProjectDirectories,
+    /// Whether the masters know `keep` and `directories` of a request, which came with 0.4.0.
+    pub can_record_directories: bool,
     pub has_memory_quota: bool,
     /// The host name of each agent, which is often an address, and the name of its machine.
     pub machines: BTreeMap<String, String>,
@@ -111,12 +113,26 @@ pub struct Inputs<'a> {
     pub read: &'a dyn Fn(&Path) -> Result<Tree, FileError>,
 }
 
+impl Inputs<'_> {
+    /// Whether `app` is a service of a profile that is not enabled.
+    fn is_disabled(&self, app: &AppId) -> bool {
+        let service = self.cluster.apps.get(app).and_then(|spec| spec.labels.get(SERVICE_LABEL));
+        service.is_some_and(|service| self.project.disabled_services.contains(service))
+    }
+}
+
 /// It has no `Debug`, so that the secrets cannot be logged.
 pub struct Converted {
     group: AppId,
     pub services: Vec<Service>,
     /// Until they have run, their apps have placeholders as images.
     pub builds: Vec<Build>,
+    /// The apps of the profiles that are not enabled. They stay as they are.
+    pub disabled: BTreeSet<AppId>,
+    /// Those that the project's volume has after the deployment.
+    pub directories: ProjectDirectories,
+    /// The keys of the volumes that start empty, although the user may expect data in them.
+    pub empty_volumes: Vec<String>,
     secrets: BTreeMap<String, Vec<u8>>,
 }
 
@@ -200,10 +216,18 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
     networks::check_networks(root, &services);
     let aliases = networks::aliases(&services, &ids);
     let service_ports = ports::ServicePorts::new(&services, &ids, inputs);
-    let mut shared = mounts::SharedMounts::default();
+    let names = volume_names::VolumeNames::new(root, inputs);
+    let mut shared = mounts::SharedMounts::new(names.by_key);
     let builds = inputs.built.map(|_| build::plan(root, &services, &ids, inputs)).unwrap_or_default();
-    let mut converted =
-        Converted { group: inputs.group.clone(), services: Vec::new(), builds, secrets: BTreeMap::new() };
+    let mut converted = Converted {
+        group: inputs.group.clone(),
+        services: Vec::new(),
+        builds,
+        disabled: inputs.cluster.apps.keys().filter(|app| inputs.is_disabled(app)).cloned().collect(),
+        directories: names.directories,
+        empty_volumes: names.empty,
+        secrets: BTreeMap::new(),
+    };
     for (service, id) in services.iter().filter_map(|service| Some((*service, ids.get(service.key)?))) {
         let awaited = |condition: &str| {
             let mut conditions =

@@ -89,10 +89,18 @@ pub fn load_with_stdin(
     let including = [paths.iter().map(|path| reader.locate(path)).collect()];
     let scope = Scope { directory: &directory, variables: &variables, including: &including };
     let mut root = files::merge_documents(reader, &documents, &scope, &place)?;
-    complete::project(reader, &mut root, &name, &profiles(selection, &variables), &variables);
+    let disabled_services =
+        complete::project(reader, &mut root, &name, &profiles(selection, &variables), &variables);
     let relative_paths = std::mem::take(&mut reader.relative_paths);
-    let project =
-        Project { name, is_named_by_directory, directory, environment: variables, root, relative_paths };
+    let project = Project {
+        name,
+        is_named_by_directory,
+        directory,
+        environment: variables,
+        root,
+        disabled_services,
+        relative_paths,
+    };
     (!reader.is_exhausted()).then_some(project)
 }
 

@@ -28,6 +28,8 @@ pub struct Project {
     pub environment: BTreeMap<String, String>,
     /// The top-level map, with the enabled services only. Everything is in the long syntax, and paths are absolute.
     pub root: Node,
+    /// The services of the profiles that are not enabled.
+    pub disabled_services: BTreeSet<String>,
     /// Those of its paths that were written as relative ones.
     pub relative_paths: BTreeSet<PathBuf>,
 }

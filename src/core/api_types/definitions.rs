@@ -1,11 +1,11 @@
 //! `/v1/definitions` and `/v1/versions`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::domain::AppId;
+use crate::domain::{AppId, ProjectDirectories};
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -16,6 +16,12 @@ pub struct DeployRequest {
     pub dry_run: bool,
     #[serde(default)]
     pub prune: bool,
+    /// Apps that `prune` leaves as they are.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub keep: BTreeSet<AppId>,
+    /// By project. They are recorded only if the deployment starts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<AppId, ProjectDirectories>,
     /// Values in base64 by the names of secrets. They are set only if the deployment starts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,

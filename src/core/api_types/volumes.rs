@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{AgentId, AppId, InstanceId, VolumeStatus, format_size};
+use crate::domain::{AgentId, AppId, InstanceId, ProjectDirectories, VolumeStatus, format_size};
 
 pub const TAR: &str = "application/x-tar";
 
@@ -11,6 +11,9 @@ pub const TAR: &str = "application/x-tar";
 pub struct VolumeList {
     pub volumes: Vec<VolumeInfo>,
     pub volumes_omitted: usize,
+    /// Only if the request names a project, and the cluster can record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directories: Option<ProjectDirectories>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,6 +54,9 @@ pub struct RestoreRequest {
     pub app: Option<String>,
     pub replace: Option<String>,
     pub add: bool,
+    /// Adds the directories to the volume of a project, which need not exist.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub merge: bool,
 }
 
 impl VolumeInfo {

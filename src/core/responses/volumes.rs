@@ -12,6 +12,7 @@ impl VolumeList {
         Self {
             volumes: volumes.iter().take(LISTED_MAX).map(|volume| VolumeInfo::of(state, volume)).collect(),
             volumes_omitted: volumes.len().saturating_sub(LISTED_MAX),
+            directories: None,
         }
     }
 }

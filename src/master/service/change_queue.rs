@@ -306,7 +306,11 @@ fn plan_request(
         secrets: change.secrets().to_vec(),
     };
     check_size(&start)?;
-    let mut commands = try_apply(state, now, vec![Command::StartDeployment(Box::new(start))])?;
+    let mut commands = vec![Command::StartDeployment(Box::new(start))];
+    if let Change::Definitions(definitions) = change {
+        commands.extend(super::projects::record_directories(definitions, deployment));
+    }
+    let mut commands = try_apply(state, now, commands)?;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
         let steps = finish_without_instances(state, &row);
         commands.extend(try_apply(state, now, steps)?);

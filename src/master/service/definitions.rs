@@ -27,6 +27,9 @@ pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome
 fn authorize(definitions: &Definitions, caller: &Caller) -> Result<(), ServiceError> {
     let groups = || definitions.groups.iter().map(|group| group.id.as_str());
     caller.note_objects(definitions.apps.iter().map(|(app, _)| app.as_str()).chain(groups()));
+    for project in definitions.directories.keys() {
+        caller.authorize(Permission::Deploy, Object::Group(project.as_str()))?;
+    }
     groups().try_for_each(|group| match definitions.prune {
         true => caller.authorize(Permission::Deploy, Object::Group(group)),
         false => Ok(authorization::enclosing_group(&caller.access, group)?),
@@ -59,6 +62,7 @@ impl ClusterService {
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
         authorize(&definitions, &options.caller)?;
+        super::projects::check_directories(&self.store.snapshot(), &definitions)?;
         let change = Change::Definitions(definitions);
         self.changes
             .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
@@ -77,6 +81,7 @@ impl ClusterService {
     ) -> Result<Preview, ServiceError> {
         caller.note_unchanged();
         authorize(definitions, caller)?;
+        super::projects::check_directories(state, definitions)?;
         super::projects::check_omitted_writers(state, definitions)?;
         let state = &*state.with_secrets(&definitions.secrets);
         let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));

@@ -120,7 +120,8 @@ impl Edits {
         let mut editor = Editor { state, apps: BTreeMap::new(), groups: GroupChanges::new() };
         let groups = || definitions.groups.iter().map(|group| group.id.as_str());
         if definitions.prune {
-            let apps: BTreeSet<&str> = definitions.apps.iter().map(|(app, _)| app.as_str()).collect();
+            let defined = definitions.apps.iter().map(|(app, _)| app);
+            let apps: BTreeSet<&str> = defined.chain(&definitions.keep).map(AppId::as_str).collect();
             let parents = apps.iter().copied().chain(groups()).flat_map(enclosing_groups);
             let kept_groups: BTreeSet<&str> = groups().chain(parents).collect();
             for group in groups() {

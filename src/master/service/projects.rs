@@ -4,11 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Definitions, ServiceError, authorization};
 use platformd_core::domain::{
-    Access, AppId, AppVersion, Completion, Object, RunSpec, SpecVersion, VOLUME_PATHS_MAX, Violation,
-    VolumeStatus,
+    Access, AppId, AppVersion, Completion, DeploymentId, Level, Object, RunSpec, SpecVersion,
+    VOLUME_PATHS_MAX, Violation, VolumeStatus,
 };
 use platformd_core::planner::{SpecSource, TargetApp, change_app};
-use platformd_core::state::{AppChange, ClusterState};
+use platformd_core::state::{AppChange, ClusterState, Command};
+
+/// Maximum number of directories that one request records. It includes those that no app mounts any more.
+const RECORDED_DIRECTORIES_MAX: usize = 256;
+
+/// Source: `NAME_MAX` of Linux, which also limits the names of Docker's volumes.
+const NAME_BYTES_MAX: usize = 255;
 
 /// Lets the apps that must end run again before the `released` apps of their project that depend on them.
 pub(super) fn repeat_steps(
@@ -72,18 +78,44 @@ pub(super) fn check_volumes(
             return Err(ServiceError::Violations(vec![Violation::new("/", message)]));
         }
         let Some(row) = state.project_volumes.get(project) else { continue };
-        if matches!(
-            state.volume_status(&row.agent, &row.volume),
-            VolumeStatus::Deleted | VolumeStatus::Unclaimed
-        ) {
-            let name = row.volume.short();
-            warnings.push((
-                (*app).clone(),
-                format!("{project} gets its earlier volume {name} back, with the data in it"),
-            ));
-        }
+        let name = row.volume.short();
+        let warning = match state.volume_status(&row.agent, &row.volume) {
+            VolumeStatus::Deleted => {
+                format!("{project} gets its earlier volume {name} back, with the data in it")
+            }
+            VolumeStatus::Unclaimed => format!("{project} starts with the data in volume {name}"),
+            _ => continue,
+        };
+        warnings.push(((*app).clone(), warning));
     }
     Ok(warnings)
+}
+
+pub(super) fn check_directories(state: &ClusterState, definitions: &Definitions) -> Result<(), ServiceError> {
+    if !definitions.directories.is_empty() && state.level() < Level::V0_4 {
+        return Err(ServiceError::NeedsLevel(Level::V0_4));
+    }
+    let count: usize = definitions.directories.values().map(|it| it.len().max(1)).sum();
+    let entries = definitions.directories.values().flatten();
+    let mut names = entries.flat_map(|(directory, name)| name.iter().chain([directory]));
+    if count > RECORDED_DIRECTORIES_MAX || names.any(|name| name.len() > NAME_BYTES_MAX) {
+        let message = format!(
+            "use at most {RECORDED_DIRECTORIES_MAX} volumes, with names of at most {NAME_BYTES_MAX} bytes"
+        );
+        return Err(ServiceError::Violations(vec![Violation::new("/directories", message)]));
+    }
+    Ok(())
+}
+
+pub(super) fn record_directories(
+    definitions: &Definitions,
+    deployment: &DeploymentId,
+) -> impl Iterator<Item = Command> {
+    definitions.directories.iter().map(|(project, directories)| Command::RecordDirectories {
+        deployment: deployment.clone(),
+        project: project.clone(),
+        directories: directories.clone(),
+    })
 }
 
 /// Refuses to add a service port that another app has, if one of the two is in a project. Other apps may share one, as in
@@ -130,7 +162,8 @@ pub(super) fn check_omitted_writers(
     definitions: &Definitions,
 ) -> Result<(), ServiceError> {
     let is_defined = |app: &AppId| definitions.apps.iter().any(|(other, _)| other == app);
-    for (app, edit) in definitions.apps.iter().filter(|_| !definitions.prune) {
+    let is_kept = |app: &AppId| !is_defined(app) && (!definitions.prune || definitions.keep.contains(app));
+    for (app, edit) in &definitions.apps {
         let Some(spec) = super::edits::requested_spec(edit).filter(|spec| spec.writes_project_data()) else {
             continue;
         };
@@ -139,14 +172,18 @@ pub(super) fn check_omitted_writers(
         let is_new =
             |other: &RunSpec| state.current(app).is_none_or(|it| it.spec.shared_directory(other).is_none());
         for other in
-            state.apps_needing_volume(&project).filter(|it| it.spec.instances > 0 && !is_defined(&it.app))
+            state.apps_needing_volume(&project).filter(|it| it.spec.instances > 0 && is_kept(&it.app))
         {
             let Some(directory) = spec.shared_directory(&other.spec).filter(|_| is_new(&other.spec)) else {
                 continue;
             };
+            let remedy = if definitions.keep.contains(&other.app) {
+                "enable its profile"
+            } else {
+                "deploy with --prune to delete it"
+            };
             let message = format!(
-                "{} is not in the definition, and would keep writing to '{directory}' beside {app}; deploy with --prune \
-                 to delete it, or stop it first",
+                "{} is not in the definition, and would keep writing to '{directory}' beside {app}; {remedy}, or stop it first",
                 other.app
             );
             let path = definitions.paths.get(app).map_or("/", String::as_str);

@@ -204,6 +204,116 @@ fn fails_for_a_broken_check_and_for_a_port_of_another_program() {
     shop.run("deploy .", 6, &["/missing: No such file", "rolled back"]);
 }
 
+/// A service that ends, and fails unless `script` succeeds.
+fn step(name: &str, script: &str, volumes: &str) -> String {
+    format!(
+        "  {name}: {{image: $IMAGE, entrypoint: [sh, -ec, '{script}'], volumes: [{volumes}], x-platformd: {{completion: required}}}}\n"
+    )
+}
+
+#[test]
+fn keeps_other_profiles_and_records_names_without_a_new_version() {
+    let cluster = Cluster::start(1, 0, "process");
+    cluster.leader();
+    let shop = Shop::new(cluster.dir.path(), &cluster.http[0], "db");
+    let text = "name: shop
+volumes: {db: {name: pg16}}
+services:
+  web: {image: web, scale: 0}
+  db: {image: db, scale: 0, profiles: [data], volumes: ['db:/data']}
+";
+    let directories = || cluster.ask("/v1/volumes?app=/shop").unwrap().json()["directories"].clone();
+    eventually("the cluster has its level", || directories().is_object().then_some(()));
+    shop.write("compose.yaml", &format!("{text}  old: {{image: old, scale: 0}}"));
+    shop.run("deploy --profile data .", 0, &[]);
+    shop.write("compose.yaml", text);
+    assert!(!shop.run("deploy --prune .", 0, &["Deleting /shop/old"]).contains("/shop/db"));
+    let before = shop.versions();
+    assert_eq!((before.len(), directories()), (2, json!({"db": "pg16"})));
+
+    // The state that a release without names leaves.
+    let body =
+        json!({"definitions": [{"id": "/shop", "apps": []}], "directories": {"/shop": {}}}).to_string();
+    http(&shop.api, "POST", "/v1/definitions", &[("Content-Type", "application/json")], &body).unwrap();
+    shop.run("deploy --profile data --dry-run --exit-code .", 0, &[]);
+    assert_eq!(directories(), json!({"db": null}));
+    shop.run("deploy --profile data .", 0, &[]);
+    assert_eq!((shop.versions(), directories()), (before, json!({"db": "pg16"})));
+}
+
+#[test]
+fn finds_the_data_of_a_project_that_is_still_stopping() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    let Some(cluster) = a_cluster(free_port()) else { return };
+    let shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
+    let first = "volumes: {db: {name: pg16}}
+services:
+  db:
+    image: $IMAGE
+    entrypoint: [sh, -c, 'trap : TERM; echo >/a/rows; echo >/b/rows; while :; do sleep 1; done']
+    volumes: ['db:/a', './data:/b']
+    stop_grace_period: 3s
+    healthcheck: {test: [CMD, cat, /b/rows], interval: 1s}
+";
+    shop.write("compose.yaml", first);
+    shop.run("deploy .", 0, &[]);
+    fs::create_dir(shop.dir.join("data")).unwrap();
+    shop.write("data/local", "of this machine");
+    let check = step("check", "cat /a/rows /b/rows", "'rows:/a', './data:/b'");
+    shop.write(
+        "compose.yaml",
+        &format!("volumes: {{rows: {{name: pg16, external: true}}}}\nservices:\n{check}"),
+    );
+    shop.run("delete --yes --detach shop", 0, &[]);
+    shop.run("deploy .", 0, &["the files in data are not sent", "/shop/check: finished"]);
+    shop.run("delete --yes --purge shop", 0, &[]);
+    shop.run("deploy .", 2, &["has no directory 'rows'"]);
+}
+
+#[test]
+fn imports_directories_before_the_first_deployment() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    let Some(cluster) = a_cluster(free_port()) else { return };
+    let shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
+    let script =
+        "echo >old; echo >new; tar -czf old.tgz old; tar -cf new.tar new; head -c -4 old.tgz >cut.tgz";
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(&shop.dir)
+            .status()
+            .unwrap()
+            .success()
+    );
+    shop.write("rows.bz2", "BZh91AY&SY");
+    let check = step("check", "cat /a/new /b/old; test ! -e /a/old", "'db:/a', 'files:/b'");
+    shop.write(
+        "compose.yaml",
+        &format!("volumes: {{db: {{external: true, name: pg}}, files: }}\nservices:\n{check}"),
+    );
+    shop.run("deploy .", 2, &["volumes import FILE --app /shop --directory db"]);
+    eventually("the agent takes volumes", || {
+        http(&shop.api, "POST", "/v1/volumes?app=shop&directory=db&dryRun=true", &[], "")
+            .filter(|it| it.status == 200)
+    });
+    let import = |arguments: &str, code, part| {
+        shop.run(&format!("volumes import --app shop {arguments}"), code, &[part])
+    };
+    let volumes = || cluster.ask("/v1/volumes").unwrap().json()["volumes"].as_array().unwrap().clone();
+    import("cut.tgz --directory db", 1, "incomplete");
+    import("rows.bz2 --directory db", 1, "bzip2 -dc rows.bz2 |");
+    import("old.tgz --directory a/b", 1, "must be a name");
+    import("old.tgz", 1, "--directory");
+    assert!(volumes().is_empty());
+    import("old.tgz --directory db", 0, "the next deployment of /shop uses it");
+    import("new.tar --directory db", 1, "--replace");
+    assert_eq!(volumes().len(), 1);
+    let imported = import("old.tgz --directory files", 0, "imported 'files'");
+    let id = imported.split(' ').skip_while(|word| *word != "volume").nth(1).unwrap();
+    import(&format!("new.tar --directory db --replace {id}"), 0, "imported 'db'");
+    shop.run("deploy .", 0, &["/shop starts with the data in volume", "/shop/check: finished"]);
+}
+
 #[test]
 fn dev_runs_a_compose_file() {
     let Some(image) = TestImage::shared("v1") else { return };

@@ -36,11 +36,14 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
     let limits_group = |role: &str| format!("{group}/").starts_with(&format!("/{role}/"));
     let has_memory_quota =
         quotas.iter().any(|quota| quota.limits.contains_key("mem") && limits_group(&quota.role));
-    let VolumeList { volumes, .. } =
+    let VolumeList { volumes, directories, .. } =
         get_optional(master, &format!("/v1/volumes?app={group}")).await?.unwrap_or_default();
-    let stored = volumes.into_iter().filter(|it| it.app == *group && it.status != VolumeStatus::Purging);
-    let mounted = apps.values().flat_map(RunSpec::project_volumes).map(|(name, _)| name.to_owned());
-    let directories = mounted.chain(stored.flat_map(|volume| volume.directories)).collect();
+    let can_record_directories = directories.is_some();
+    let directories = directories.unwrap_or_else(|| {
+        let stored = volumes.into_iter().filter(|it| it.app == *group && it.status != VolumeStatus::Purging);
+        let mounted = apps.values().flat_map(RunSpec::project_volumes).map(|(name, _)| name.to_owned());
+        mounted.chain(stored.flat_map(|volume| volume.directories)).map(|it| (it, None)).collect()
+    });
     let AgentList { agents, .. } = get(master, "/v1/agents").await?;
     let engines = agents.iter().filter(|agent| agent.has_docker);
     let architectures =
@@ -52,6 +55,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         ports,
         api_ports: BTreeSet::new(),
         directories,
+        can_record_directories,
         has_memory_quota,
         machines,
         architectures,

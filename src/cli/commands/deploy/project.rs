@@ -141,6 +141,13 @@ impl LoadedProject {
         let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags, &BTreeMap::new());
         report(&problems)?;
         self.check_omitted(master, &converted, &cluster, force)?;
+        if !converted.empty_volumes.is_empty() && !force && !flags.dry_run {
+            confirm_despite_pipe(&format!(
+                "Start {} without data in {}?",
+                self.group,
+                converted.empty_volumes.join(", ")
+            ))?;
+        }
         if flags.with_registry_auth {
             logins = logins::read(&converted).await?;
         }
@@ -157,7 +164,7 @@ impl LoadedProject {
             problems.check()?;
             converted = again;
         }
-        let request = DeployRequest { dry_run: flags.dry_run, prune: flags.prune, ..converted.request() };
+        let request = self.request(&converted, &cluster)?;
         let response = submit(master, self.directory.add_to(request), force).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(needs_upgrade(master, "Compose files"));
@@ -168,6 +175,23 @@ impl LoadedProject {
         let changed =
             after.into_iter().filter(|(id, spec)| cluster.apps.get(id) != Some(spec)).map(|(id, _)| id);
         Ok(Some(StartedProject { converted, changes, changed: changed.collect() }))
+    }
+
+    fn request(&self, converted: &Converted, cluster: &Cluster) -> Result<DeployRequest, ExitError> {
+        let DeployFlags { dry_run, prune, .. } = self.flags;
+        let mut request = DeployRequest { dry_run, prune, ..converted.request() };
+        if cluster.can_record_directories {
+            request.keep.clone_from(&converted.disabled);
+            if !converted.directories.is_empty() {
+                request.directories.insert(self.group.clone(), converted.directories.clone());
+            }
+        } else if let Some(app) = converted.disabled.first().filter(|_| prune) {
+            request.prune = false;
+            print_warnings(&[format!(
+                "--prune deletes nothing, since masters before 0.4.0 would also delete {app}; enable its profile"
+            )])?;
+        }
+        Ok(request)
     }
 
     /// Many directories have the same name, so other services may mean another project.
@@ -182,8 +206,11 @@ impl LoadedProject {
         let others = self.directory.ids();
         let is_other =
             |id: &AppId| others.iter().any(|other| other == id || is_in_group(id.as_str(), other.as_str()));
-        let is_omitted =
-            |id: &&AppId| converted.services.iter().all(|service| service.id != **id) && !is_other(id);
+        let is_omitted = |id: &&AppId| {
+            converted.services.iter().all(|service| service.id != **id)
+                && !is_other(id)
+                && !converted.disabled.contains(*id)
+        };
         let omitted: Vec<&str> = cluster.apps.keys().filter(is_omitted).map(AppId::as_str).collect();
         if omitted.is_empty() {
             return Ok(());

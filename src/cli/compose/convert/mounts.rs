@@ -23,6 +23,14 @@ pub(super) struct SharedMounts<'a> {
     directories: BTreeSet<PathBuf>,
     /// The service that has each volume with `perInstance`.
     per_instance: BTreeMap<String, &'a str>,
+    /// The directory of each other named volume, by its key.
+    named: BTreeMap<&'a str, String>,
+}
+
+impl<'a> SharedMounts<'a> {
+    pub(super) fn new(named: BTreeMap<&'a str, String>) -> Self {
+        Self { named, ..Self::default() }
+    }
 }
 
 struct Mount<'a> {
@@ -214,20 +222,27 @@ impl<'a> Draft<'a> {
         let own = volume.get(EXTENSION).check_keys("perInstance size");
         let mut volumes = cluster.apps.values().flat_map(|it| &it.container).flat_map(|it| &it.volumes);
         let was_per_instance = volumes.any(|it| it.persistent.is_some() && it.container_path == key);
-        let exists = cluster.directories.contains(key);
+        let directory = shared.named.get(key).map_or(key, String::as_str);
+        let name = volume.get("name").text();
+        let exists = cluster
+            .directories
+            .iter()
+            .any(|(other, recorded)| other == directory || (name.is_some() && *recorded == name));
         let is_per_instance = own.get("perInstance").flag();
         if if is_per_instance { exists && !was_per_instance } else { was_per_instance } {
             volume.error("a change of perInstance would leave its data behind; undo it, or use a volume with another name");
         }
-        if is_external(volume) && !exists && !was_per_instance {
+        if is_external(volume) && is_per_instance && !was_per_instance {
+            volume.get("external").error("a volume with perInstance takes data only after its first deployment; remove this key, and deploy with 'scale: 0'");
+        } else if is_external(volume) && !exists && !was_per_instance {
             volume.get("external").error(format!(
-                "the volume of {group} has no directory '{key}'; bring the data in with 'platformd volumes import FILE --app \
-                 {group}', or remove this key to start empty"
+                "the volume of {group} has no directory '{directory}'; bring the data in with 'platformd volumes import FILE \
+                 --app {group} --directory {directory}', or remove this key to start empty"
             ));
         }
         if !is_per_instance {
             own.get("size").refuse_if_set("is only for a volume with perInstance; remove it");
-            return Some(Source::Directory(key.to_owned()));
+            return Some(Source::Directory(directory.to_owned()));
         }
         let user = *shared.per_instance.entry(key.to_owned()).or_insert(self.service.key);
         if user != self.service.key {
@@ -259,7 +274,7 @@ impl<'a> Draft<'a> {
         let had_files = volumes.any(|it| it.unpack && it.container_path == target);
         let shown = relative.display();
         // Data stays where it is, whatever this machine has at the path.
-        let found = if cluster.directories.contains(&name) { Ok(Tree::default()) } else { read(path) };
+        let found = if cluster.directories.contains_key(&name) { Ok(Tree::default()) } else { read(path) };
         let is_refused = matches!(found, Err(FileError::TooLarge | FileError::Unreadable(_)));
         match found {
             Ok(tree) if !tree.is_empty_directory() => return Some(Source::Files(tree)),
@@ -462,7 +477,7 @@ fn too_large(inputs: &Inputs) -> String {
 
 fn data_advice(inputs: &Inputs) -> String {
     format!(
-        "use a named volume for data, and fill it with 'platformd volumes import FILE --app {}'",
+        "use a named volume for data, and fill it with 'platformd volumes import FILE --app {} --directory KEY'",
         inputs.group
     )
 }

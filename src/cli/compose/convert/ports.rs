@@ -65,7 +65,7 @@ impl<'a> ServicePorts<'a> {
             .cluster
             .apps
             .keys()
-            .filter(|app| inputs.prune || ids.values().any(|id| id == *app))
+            .filter(|app| (inputs.prune && !inputs.is_disabled(app)) || ids.values().any(|id| id == *app))
             .collect();
         Self { published, replaced }
     }
@@ -261,6 +261,7 @@ impl<'a> Draft<'a> {
         } else {
             if let Some(user) = cluster.ports.get(&number).filter(|app| !all.replaced.contains(app)) {
                 let remedy = match cluster.apps.contains_key(user) {
+                    true if self.inputs.is_disabled(user) => "delete that app, whose profile is not enabled",
                     true => "pass --prune to delete that app before this one starts",
                     false if is_of_ingress => {
                         "give this service a host name with 'x-platformd: {host: NAME}'"

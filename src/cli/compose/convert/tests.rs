@@ -74,10 +74,13 @@ impl Shop {
         assert_eq!(problems.errors, [""; 0]);
         let (definitions, warnings) = Decoder::of(&converted.request().definitions).finish();
         assert_eq!((definitions.ok().unwrap().apps.len(), warnings), (converted.services.len(), vec![]));
+        self.cluster.directories = converted.directories.clone();
         for service in &converted.services {
             let spec = service.spec.clone().unwrap();
             assert_eq!(validate::run_spec(&service.id, &spec), []);
-            self.cluster.directories.extend(spec.project_volumes().map(|(name, _)| name.to_owned()));
+            for (directory, _) in spec.project_volumes() {
+                self.cluster.directories.entry(directory.to_owned()).or_default();
+            }
             self.cluster.apps.insert(service.id.clone(), spec);
         }
         Deployed { converted, warnings: problems.warnings }

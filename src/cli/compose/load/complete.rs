@@ -39,13 +39,14 @@ pub(super) fn defaults(reader: &mut Reader, root: &mut Node, scope: &Scope) {
     });
 }
 
+/// Returns the services of the profiles that are not enabled.
 pub(super) fn project(
     reader: &mut Reader,
     root: &mut Node,
     name: &str,
     profiles: &[&str],
     variables: &Variables,
-) {
+) -> BTreeSet<String> {
     let place = root.place.clone();
     let all = root.or_insert("services", tree::empty_map()).and_then(Node::map_mut).map(std::mem::take);
     let profiles: BTreeSet<&str> = profiles.iter().copied().collect();
@@ -76,6 +77,7 @@ pub(super) fn project(
         map.entry("services".to_owned()).and_modify(|node| node.value = Value::Map(services));
         map.entry("name".to_owned()).or_insert(Node::at(&place, Value::Null)).value = text(name);
     }
+    disabled.into_keys().collect()
 }
 
 fn service_defaults(service: &mut Node) {

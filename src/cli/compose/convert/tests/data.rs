@@ -111,7 +111,7 @@ volumes:
         (11, "no directory 'old'"),
     ];
     shop.refuses(text, &expected);
-    shop.cluster.directories.insert("old".to_owned());
+    shop.cluster.directories.insert("old".to_owned(), None);
     shop.refuses(text, &expected[..3]);
     Shop::of_deployer()
         .refuses("services:\n  db:\n    image: db\n    volumes: ['/srv:/a']\n", &[(4, "only an admin")]);
@@ -151,4 +151,67 @@ configs:
         "/run/secrets/password from-file 0",
     ];
     assert_eq!(spec.container.iter().flat_map(|it| &it.volumes).map(describe).collect::<Vec<_>>(), expected);
+}
+
+fn database(key: &str, options: &str) -> String {
+    format!("services:\n  db: {{image: db, volumes: ['{key}:/data']}}\nvolumes:\n  {key}: {{{options}}}\n")
+}
+
+#[track_caller]
+fn expect_directory(shop: &mut Shop, text: &str, directory: &str, warnings: &[(u32, &str)]) {
+    let deployed = shop.deploy(text);
+    assert_eq!(deployed.get("db", "/container/volumes/0/project"), directory);
+    expect_lines(&deployed.warnings, warnings);
+    let is_empty = deployed.warnings.iter().any(|it| it.contains("starts empty"));
+    assert_eq!(deployed.converted.empty_volumes.len(), usize::from(is_empty));
+}
+
+#[test]
+fn follows_the_name_of_a_volume() {
+    let (shop, left) = (&mut Shop::new(), (2, "no longer gets"));
+    expect_directory(shop, &database("db", "name: pg16"), "db", &[]);
+    shop.refuses(&database("db", "name: pg17, external: true"), &[(4, "--directory named-pg17")]);
+    expect_directory(shop, &database("db", "name: pg17"), "named-pg17", &[left, (4, "set 'name: pg16'")]);
+    expect_directory(shop, &database("db", "name: pg17"), "named-pg17", &[]);
+    expect_directory(shop, &database("rows", "name: pg16, external: true"), "db", &[left]);
+    expect_directory(shop, &database("rows", "name: pg18"), "rows", &[left]);
+}
+
+#[test]
+fn finds_directories_without_a_recorded_name() {
+    for (existing, key, options) in [
+        ("db", "db", "name: other, external: true"),
+        ("shop_db", "db", ""),
+        ("db", "rows", "name: shop_db"),
+        ("named-pg17", "db", "name: pg17"),
+    ] {
+        let shop = &mut Shop::new();
+        shop.cluster.directories.insert(existing.to_owned(), None);
+        expect_directory(shop, &database(key, options), existing, &[]);
+    }
+    let shop = &mut Shop::new();
+    shop.cluster.directories.insert("bd".to_owned(), None);
+    expect_directory(shop, &database("db", ""), "db", &[(4, "set 'name: bd'")]);
+    expect_directory(shop, &database("db", "name: bd"), "bd", &[(2, "no longer gets")]);
+}
+
+#[test]
+fn keeps_data_when_external_comes_or_goes() {
+    let shop = &mut Shop::new();
+    expect_directory(shop, &database("db", ""), "db", &[]);
+    for options in ["external: true", ""] {
+        expect_directory(shop, &database("db", options), "db", &[(4, "keeps its data")]);
+    }
+}
+
+#[test]
+fn shares_a_directory_between_keys_with_one_name_unless_both_have_data() {
+    let text =
+        "services:\n  db: {image: db, volumes: ['b:/1', 'a:/2']}\nvolumes: {a: {name: x}, b: {name: x}}";
+    expect_directory(&mut Shop::new(), text, "a", &[]);
+    let shop = &mut Shop::new();
+    shop.cluster.directories.extend(["a", "b"].map(|it| (it.to_owned(), None)));
+    for _ in 0..2 {
+        expect_directory(shop, text, "b", &[(3, "has the same name")]);
+    }
 }
