@@ -1,4 +1,4 @@
-# Stand-ins for the public images that examples/compose names, made of Debian's programs. They have the users, volumes, variables
+# Stand-ins for the public images that examples/compose and its guide name, made of Debian's programs. They have the users, volumes, variables
 # and stop signals of the originals, but not their versions. Only load them into an engine that the script has started.
 # shellcheck shell=bash disable=SC2154
 image_path=/usr/local/bin:/usr/bin:/bin
@@ -68,11 +68,18 @@ SCRIPT
         "WorkingDir": "/data", "Volumes": {"/data": {}}, "ExposedPorts": {"6379/tcp": {}}}'
 }
 
+make_busybox() {
+    start_image "$dir/busybox"
+    ln -s "$(command -v busybox)" "$dir/busybox/bin/tar"
+    ln -s "$(command -v busybox)" "$dir/busybox/bin/gzip"
+    add_image "$dir/busybox" busybox:latest '{"Env": ["PATH='"$image_path"'"], "Cmd": ["sh"]}'
+}
+
 load_images() { # load_images MACHINE...
     local number
     mkdir "$dir/images"
-    { make_python; make_postgres; make_redis; } >"$dir/images/entries"
+    { make_python; make_postgres; make_redis; make_busybox; } >"$dir/images/entries"
     jq --slurp . "$dir/images/entries" >"$dir/images/manifest.json"
     for number in "$@"; do tar -C "$dir/images" -c . | on "$number" docker load --quiet >/dev/null; done
-    rm -r "$dir"/{images,python,postgres,redis}
+    rm -r "$dir"/{images,python,postgres,redis,busybox}
 }
