@@ -18,6 +18,7 @@ mod orphans;
 mod ports;
 pub(super) mod readiness;
 pub(super) mod record;
+mod removal;
 pub(super) mod task;
 pub(super) mod task_reload;
 pub(super) mod task_start;
@@ -192,6 +193,7 @@ impl AgentCore {
     fn handle_input(&mut self, input: Input, batch: &mut EffectBatch) {
         match input {
             Input::AgentStarted => self.resume_tasks(batch),
+            Input::AgentRemoved(fence) => self.on_agent_removed(&fence, batch),
             Input::Connected => self.register(batch),
             Input::Disconnected => self.connection = ConnectionState::Disconnected,
             Input::MessageReceived(message) => self.on_message(message, batch),

@@ -281,6 +281,7 @@ impl EventLoop {
                         outbox.map(|outbox| Reporter::start(self.measurement_sources.clone(), outbox));
                 }
             }
+            ConnectionEvent::Removed(fence) => self.handle(Input::AgentRemoved(fence)).await,
             ConnectionEvent::Disconnected => {
                 self.outbox = None;
                 self.reporter = None;
@@ -398,6 +399,7 @@ impl EventLoop {
                     self.notify_traffic_copy();
                 }
             }
+            Effect::ClearRoutes => self.traffic_copy.iter().for_each(|copy| copy.clear()),
             Effect::ApplySettings(settings) => {
                 self.operations.set_logins(settings.logins);
                 self.view.set_log_sink(settings.log_sink);

@@ -9,8 +9,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
 
 use platformd_base::env;
-use platformd_base::transport::{Connection, ConnectionReceiver, ConnectionSender, Purpose, Security};
-use platformd_core::protocol::{FromAgent, FromMaster, can_skip_heartbeat_ack};
+use platformd_base::transport::{
+    Connection, ConnectionReceiver, ConnectionSender, Dialed, Purpose, Security,
+};
+use platformd_core::protocol::{Fence, FromAgent, FromMaster, ToRemovedAgent, can_skip_heartbeat_ack};
 
 /// Delay before the next master is tried. Doubles up to [`RECONNECT_DELAY_MAX`].
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -41,6 +43,8 @@ pub(super) enum ConnectionEvent {
     /// Connected to a master that expects a registration. Drop the sender to disconnect.
     Connected(mpsc::Sender<FromAgent>),
     MessageReceived(FromMaster),
+    /// See [`ToRemovedAgent::Removed`].
+    Removed(Fence),
     Disconnected,
 }
 
@@ -48,6 +52,7 @@ enum ConnectionEnd {
     /// Contains the leader's address, if there is a leader.
     Redirected(Option<String>),
     Refused(String),
+    Removed(Fence),
     ClosedByAgent,
     Failed(io::Error),
 }
@@ -94,8 +99,9 @@ impl LeaderConnection {
             return None;
         };
         let security = self.security.clone();
-        let end = match self.warn_if_slow(security.dial(&address, Purpose::Agent)).await {
-            Ok(connection) => self.serve(connection, &address).await,
+        let end = match self.warn_if_slow(security.dial_with_any_key(&address, Purpose::Agent)).await {
+            Ok(Dialed::Accepted(connection)) => self.serve(connection, &address).await,
+            Ok(Dialed::Revoked(connection)) => receive_removal(connection).await,
             Err(error) => ConnectionEnd::Failed(error),
         };
         match end {
@@ -118,6 +124,15 @@ impl LeaderConnection {
                     "registration refused; tasks keep running"
                 );
                 sleep(retry_in).await;
+            }
+            ConnectionEnd::Removed(fence) => {
+                self.redirects = 0;
+                tracing::error!(
+                    master = address,
+                    "this agent was removed; run 'platformd join' with a new token, or 'platformd leave --local'"
+                );
+                let _ = self.events.send(ConnectionEvent::Removed(fence)).await;
+                sleep(self.next_refused_delay()).await;
             }
             ConnectionEnd::ClosedByAgent => self.wait_to_reconnect("connection closed by agent").await,
             ConnectionEnd::Failed(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -207,6 +222,16 @@ impl LeaderConnection {
         let _ = timeout(SEND_TIMEOUT, session.sender.close()).await;
         let _ = self.events.send(ConnectionEvent::Disconnected).await;
         end
+    }
+}
+
+async fn receive_removal(mut connection: Connection) -> ConnectionEnd {
+    match timeout(REGISTER_TIMEOUT, connection.receive()).await {
+        Ok(Ok(Some(ToRemovedAgent::Removed { fence }))) => ConnectionEnd::Removed(fence),
+        Ok(Ok(Some(ToRemovedAgent::Redirect { leader }))) => ConnectionEnd::Redirected(leader),
+        Ok(Ok(None)) => ConnectionEnd::Failed(io::ErrorKind::UnexpectedEof.into()),
+        Ok(Err(error)) => ConnectionEnd::Failed(error),
+        Err(_) => ConnectionEnd::Failed(io::ErrorKind::TimedOut.into()),
     }
 }
 

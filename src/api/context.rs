@@ -272,6 +272,9 @@ pub trait AvailabilitySource: Send + Sync + 'static {
     /// The reachable agents that serve host names, or should.
     fn ingresses(&self, state: &ClusterState) -> Ingresses;
 
+    /// The keys with which removed agents have recently called this master as the leader.
+    fn revoked_keys_in_use(&self) -> Vec<String>;
+
     /// The pulls that tasks wait for. Only the leader knows them.
     fn pulls(&self) -> Vec<PullProgress>;
 

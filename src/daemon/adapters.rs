@@ -244,6 +244,7 @@ pub(super) struct AvailabilitySource {
     pub(super) eligibility: AgentEligibility,
     pub(super) proxies: Arc<Proxies>,
     pub(super) pulls: Arc<Pulls>,
+    pub(super) revoked_key_calls: Arc<crate::dispatcher::RevokedKeyCalls>,
 }
 
 impl api::AvailabilitySource for AvailabilitySource {
@@ -261,6 +262,10 @@ impl api::AvailabilitySource for AvailabilitySource {
             app_hosts: self.proxies.app_hosts(),
             password_problems: self.proxies.password_problems(),
         }
+    }
+
+    fn revoked_keys_in_use(&self) -> Vec<String> {
+        self.revoked_key_calls.keys()
     }
 
     fn pulls(&self) -> Vec<crate::domain::PullProgress> {

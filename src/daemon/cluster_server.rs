@@ -123,6 +123,17 @@ impl ClusterServer {
             let handshake = self.limits.handshakes.acquire().await;
             let accepted = self.security.accept_with(stream, self.joined_agents.keys.clone()).await;
             drop(handshake);
+            let revoked =
+                accepted.as_ref().ok().and_then(|(connection, _)| self.dispatcher.revoked_key(connection));
+            if let Some(key) = revoked {
+                if let Ok((connection, Purpose::Agent)) = accepted
+                    && let Ok(_permit) = self.limits.agents.try_acquire()
+                {
+                    let _agent_calls_again =
+                        timeout(DIAL_TIMEOUT, self.dispatcher.serve_removed(connection, key)).await;
+                }
+                return;
+            }
             match accepted {
                 Ok((connection, Purpose::Masters)) => self.serve_master(connection).await,
                 Ok((connection, Purpose::Agent)) => {

@@ -83,6 +83,7 @@ fn agent_keys(store: Arc<dyn StateStore>) -> AgentKeys {
         let view = store.snapshot();
         match view.joins.has_key(&key.to_string()) {
             true => KeyStatus::Valid,
+            false if view.removed_agent(&key.to_string()).is_some() => KeyStatus::Revoked,
             false if has_leader && view.cluster.is_some() => KeyStatus::Unknown,
             false => KeyStatus::Undecided,
         }

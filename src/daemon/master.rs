@@ -189,6 +189,7 @@ pub async fn start_for_hosts(
             eligibility,
             proxies: dispatcher.proxies(),
             pulls: dispatcher.pulls(),
+            revoked_key_calls: dispatcher.revoked_key_calls(),
         }),
         measurements: dispatcher.measurements(),
         catalog: Arc::clone(&catalog),

@@ -22,6 +22,8 @@ use platformd_core::protocol::{
 pub(crate) enum Input {
     /// The agent started. Its task records are already loaded.
     AgentStarted,
+    /// A leader has confirmed that this agent was removed. Repeats until the agent joins again.
+    AgentRemoved(Fence),
     /// Connected to a master, which expects a registration.
     Connected,
     Disconnected,
@@ -187,6 +189,8 @@ pub(crate) enum Effect {
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),
+    /// Empties the routing table and the catalog, also on disk.
+    ClearRoutes,
     ApplySettings(platformd_core::protocol::SharedSettings),
     /// Passes changes of the service catalog on to the DNS server.
     UpdateCatalog(CatalogChanges),

@@ -13,7 +13,7 @@ use super::checksummed_file;
 use crate::{HostDns, HostProxy};
 use platformd_base::env::{self, Clock, fs};
 use platformd_core::domain::{TaskId, Timestamp};
-use platformd_core::protocol::{CatalogChanges, Routes};
+use platformd_core::protocol::{CatalogChanges, IngressChanges, ProjectChanges, Routes};
 
 /// Has mode 600, since it contains the keys of certificates.
 const FILE: &str = "traffic.copy";
@@ -103,6 +103,32 @@ impl TrafficCopy {
             apps: catalog.apps,
             ..CatalogChanges::new(catalog.fence, false)
         });
+    }
+
+    /// Closes all service ports and forgets all names. The fences stay, so that the tables of a leader replace these after
+    /// another join.
+    pub(crate) fn clear(&self) {
+        if let Some(proxy) = &self.proxy {
+            let applied = proxy.report().borrow().fence.clone();
+            let fences = applied.into_iter().chain(proxy.copy_routes().map(|routes| routes.fence));
+            if let Some(fence) = fences.max_by_key(|fence| (fence.epoch, fence.term, fence.index)) {
+                let projects = ProjectChanges { full: true, ..ProjectChanges::default() };
+                let ingress = IngressChanges { projects, ..IngressChanges::default() };
+                proxy.update_routes(Routes {
+                    fence,
+                    full: true,
+                    services: Vec::new(),
+                    removed: Vec::new(),
+                    ingress,
+                });
+            }
+        }
+        if let Some(dns) = &self.dns
+            && let Some(catalog) = dns.copy_catalog()
+        {
+            dns.update_catalog(CatalogChanges::new(catalog.fence, true));
+        }
+        self.has_leader.send_replace(false);
     }
 
     /// Keeps the file up to date until it is dropped. Without a leader, the file keeps its time.

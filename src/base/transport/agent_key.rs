@@ -26,6 +26,17 @@ pub struct MasterList {
     pub keys: Vec<PublicKey>,
 }
 
+/// The first message of a master to an agent with its own key.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum KeyResponse {
+    Accepted(MasterList),
+    /// One more message follows. An agent before 0.4.0 cannot decode this one, and closes the connection.
+    Revoked {
+        revoked: PublicKey,
+    },
+}
+
 /// Content of the file, which is JSON. The agent updates `masters` in it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

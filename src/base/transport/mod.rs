@@ -31,7 +31,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 pub use acme::{AcmeClient, AcmeError, AcmeErrorKind, AcmeOrder, IssuingOrder, RenewalAdvice};
-pub use agent_key::{AgentKeyFile, MasterList, random_text};
+pub use agent_key::{AgentKeyFile, KeyResponse, MasterList, random_text};
 pub use certificate::{Authority, CertificateError, Fingerprint, ServerCertificate};
 pub use chain::CheckedChain;
 pub use gzip_digest::GzipDigest;
@@ -41,7 +41,7 @@ pub use outbound::{connect_outbound, outbound_proxy};
 pub use pem::{PemError, decode_pem_file, read_pem_file};
 pub use pem_certificate::PemCertificate;
 pub use secret::{AgentSecret, ClusterSecret, PublicKey, SecretError};
-pub use security::{AgentKeys, KeyStatus, PeerSecurity, Security, crypto_provider};
+pub use security::{AgentKeys, Dialed, KeyStatus, PeerSecurity, Security, crypto_provider};
 pub use sni::{AcceptedStream, NamedHost, SniAcceptor};
 pub use unverified_tls::connect_unverified;
 #[cfg(all(any(test, feature = "testkit"), not(feature = "sim")))]

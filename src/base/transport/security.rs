@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::own_keys::OwnKey;
-pub use self::own_keys::{AgentKeys, KeyStatus};
+pub use self::own_keys::{AgentKeys, Dialed, KeyStatus};
 pub use self::peers::PeerSecurity;
 use super::secret::{PublicKey, Seed};
 use super::{AgentSecret, ClusterSecret, Connection, DIAL_TIMEOUT, Io, MAGIC, Purpose, SecretError};
@@ -127,16 +127,25 @@ impl Security {
     /// Connects to the master at `address` for `purpose`, within [`DIAL_TIMEOUT`].
     ///
     /// # Errors
-    /// `PermissionDenied` if the master has a different secret or none.
+    /// `PermissionDenied` if the master has a different secret or none, or has revoked this agent's key.
     pub async fn dial(&self, address: &str, purpose: Purpose) -> io::Result<Connection> {
+        match self.dial_with_any_key(address, purpose).await? {
+            Dialed::Accepted(connection) => Ok(connection),
+            Dialed::Revoked(_) => {
+                Err(refused("this agent was removed; run 'platformd join' with a new token"))
+            }
+        }
+    }
+
+    /// As [`Security::dial`], but a revoked key is no error.
+    pub async fn dial_with_any_key(&self, address: &str, purpose: Purpose) -> io::Result<Dialed> {
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             self.authenticate(stream, purpose).await
         };
-        let mut connection = timeout(DIAL_TIMEOUT, connect).await.map_err(|_| timed_out())??;
-        self.receive_masters(&mut connection).await?;
-        Ok(connection)
+        let connection = timeout(DIAL_TIMEOUT, connect).await.map_err(|_| timed_out())??;
+        self.receive_masters(connection).await
     }
 
     async fn authenticate(&self, stream: impl Io + 'static, purpose: Purpose) -> io::Result<Connection> {
@@ -194,7 +203,7 @@ impl Security {
     }
 
     /// As [`Security::accept`], and also accepts agents with keys of their own. These expect a
-    /// [`MasterList`](super::MasterList) as the first message.
+    /// [`KeyResponse`](super::KeyResponse) as the first message. The caller must check whether the key is revoked.
     pub async fn accept_with(
         &self,
         mut stream: TcpStream,
@@ -337,7 +346,7 @@ impl KnownKeys {
         }
         // The two errors reach the peer as different alerts.
         match self.own_keys.as_ref().map_or(KeyStatus::Unknown, |keys| keys.status(key)) {
-            KeyStatus::Valid => Ok(()),
+            KeyStatus::Valid | KeyStatus::Revoked => Ok(()),
             KeyStatus::Unknown => Err(CertificateError::ApplicationVerificationFailure.into()),
             KeyStatus::Undecided => Err(CertificateError::UnknownIssuer.into()),
         }

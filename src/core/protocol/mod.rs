@@ -6,6 +6,7 @@
 //!   [`FromMaster::Redirect`].
 //! * Every message of the leader carries a [`Fence`]. Agents ignore leaders of older terms.
 //! * An agent stops a task or gives up a volume only if a message names it, never because a message omits it.
+//!   [`ToRemovedAgent::Removed`] stops all tasks.
 //! * An agent repeats a status update until the leader acknowledges it. The leader does so after the update is
 //!   committed.
 
@@ -281,6 +282,15 @@ pub enum FromMaster {
     /// Sent after the registration, when they change, and before an assignment that needs another login. From
     /// [`Level::V0_3`] on.
     Settings { fence: Fence, settings: SharedSettings },
+}
+
+/// All that an agent with a revoked key gets. From [`Level::V0_4`] on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToRemovedAgent {
+    /// Stop all tasks and close all ports. Only the leader sends it: another master may not know of a later join.
+    Removed { fence: Fence },
+    /// As [`FromMaster::Redirect`].
+    Redirect { leader: Option<String> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

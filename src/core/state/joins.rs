@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AgentRow, Table};
-use crate::domain::{AgentId, Timestamp};
+use super::{AgentRow, ClusterState, Table};
+use crate::domain::{AgentId, Level, Timestamp};
 
 /// The names of join tokens start with this.
 pub const JOIN_TOKEN_PREFIX: &str = "join-";
@@ -17,6 +17,9 @@ pub const JOIN_TOKENS_MAX: usize = 100;
 
 /// Maximum number of agents with a key of their own.
 pub const AGENT_KEYS_MAX: usize = 20_000;
+
+/// Maximum number of removed agents that are told of their removal. The key of an earlier one is merely unknown.
+pub const REMOVED_AGENTS_MAX: usize = 1_000;
 
 /// For how long an expired token is kept, so that its user is told that it has expired.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(86_400);
@@ -70,6 +73,15 @@ pub struct AgentKeyRow {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedAgent {
+    pub agent: AgentId,
+    /// As given at the join.
+    pub hostname: String,
+    pub removed_at: Timestamp,
+    epoch: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoiningMachine {
     pub role: JoinRole,
     pub agent: AgentId,
@@ -99,6 +111,29 @@ pub enum JoinCommand {
     RevokeAgentKey {
         agent: AgentId,
     },
+    /// As `RevokeAgentKey`, and keeps a [`RemovedAgent`]. From [`Level::V0_4`] on.
+    RecordRemoval {
+        agent: AgentId,
+        epoch: u64,
+    },
+}
+
+impl JoinCommand {
+    /// Revokes the key of an agent that an admin removes.
+    pub fn removal(state: &ClusterState, agent: AgentId) -> Self {
+        if state.level() >= Level::V0_4 {
+            Self::RecordRemoval { agent, epoch: state.epoch }
+        } else {
+            Self::RevokeAgentKey { agent }
+        }
+    }
+}
+
+impl ClusterState {
+    /// Removals of earlier epochs do not count, since a restored state may not know that the agent has joined again.
+    pub fn removed_agent(&self, public_key: &str) -> Option<&RemovedAgent> {
+        self.joins.removed.get(public_key).map(Arc::as_ref).filter(|row| row.epoch == self.epoch)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,11 +166,14 @@ pub struct Joins {
     keys: Table<AgentId, AgentKeyRow>,
     /// The reverse of `keys`.
     key_owners: Table<String, AgentId>,
+    /// By revoked key.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    removed: Table<String, RemovedAgent>,
 }
 
 impl Joins {
     pub fn is_empty(&self) -> bool {
-        self.tokens.is_empty() && self.keys.is_empty()
+        self.tokens.is_empty() && self.keys.is_empty() && self.removed.is_empty()
     }
 
     /// By digest.
@@ -219,20 +257,39 @@ impl Joins {
                     token.last_use = Some(JoinTokenUse { at: now, agent: agent.clone(), proof_digest });
                 }
                 if !self.keys.contains(&agent) {
+                    self.removed.remove(&public_key);
                     self.key_owners.insert(public_key.clone(), agent.clone());
                     self.keys.insert(agent, AgentKeyRow { public_key, hostname });
                 }
             }
-            JoinCommand::RevokeAgentKey { agent } => {
-                if let Some(row) = self.keys.remove(agent) {
-                    self.key_owners.remove(&row.public_key);
-                }
-                self.remove_tokens(|row| {
-                    row.role == JoinRole::Master && row.last_use.as_ref().is_some_and(|it| it.agent == *agent)
-                });
+            JoinCommand::RevokeAgentKey { agent } => self.revoke_key(agent),
+            JoinCommand::RecordRemoval { agent, epoch } => {
+                self.keep_removal(agent, *epoch, now);
+                self.revoke_key(agent);
             }
         }
         Ok(())
+    }
+
+    fn keep_removal(&mut self, agent: &AgentId, epoch: u64, removed_at: Timestamp) {
+        let Some(key) = self.keys.get(agent) else { return };
+        if self.removed.len() >= REMOVED_AGENTS_MAX {
+            let oldest = self.removed.iter().min_by_key(|(_, row)| row.removed_at);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+                self.removed.remove(&oldest);
+            }
+        }
+        let row = RemovedAgent { agent: agent.clone(), hostname: key.hostname.clone(), removed_at, epoch };
+        self.removed.insert(key.public_key.clone(), row);
+    }
+
+    fn revoke_key(&mut self, agent: &AgentId) {
+        if let Some(row) = self.keys.remove(agent) {
+            self.key_owners.remove(&row.public_key);
+        }
+        self.remove_tokens(|row| {
+            row.role == JoinRole::Master && row.last_use.as_ref().is_some_and(|it| it.agent == *agent)
+        });
     }
 
     fn remove_tokens(&mut self, is_removed: impl Fn(&JoinTokenRow) -> bool) {

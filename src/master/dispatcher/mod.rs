@@ -20,6 +20,7 @@ mod projects;
 mod proxies;
 mod recorder;
 mod registration;
+mod removed_agents;
 mod reports;
 mod restored;
 mod routes;
@@ -53,6 +54,7 @@ pub use executor_messages::ExecutorMessages;
 pub use images::Pulls;
 pub use proxies::Proxies;
 pub(crate) use registration::key_error;
+pub use removed_agents::RevokedKeyCalls;
 pub use sessions::{ConnectionStatus, Sessions};
 pub use task_env::MasterUrls;
 
@@ -66,6 +68,7 @@ pub struct Dispatcher {
     routes: Arc<watch::Sender<PublishedRoutes>>,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
+    revoked_key_calls: Arc<RevokedKeyCalls>,
     measurements: Arc<Measurements>,
     masters: MasterAddresses,
     /// Time of the latest log entry that this master had at its start.
@@ -96,6 +99,7 @@ impl Dispatcher {
             routes: Arc::new(watch::channel(PublishedRoutes::default()).0),
             proxies: Arc::default(),
             pulls: Arc::default(),
+            revoked_key_calls: Arc::default(),
             measurements: Arc::default(),
             masters,
             master_urls: OnceLock::new(),

@@ -89,7 +89,8 @@ impl ClusterService {
     }
 
     pub async fn revoke_agent_key(&self, caller: &Caller, agent: AgentId) -> Result<(), ServiceError> {
-        self.propose_join(caller, JoinCommand::RevokeAgentKey { agent }).await
+        let command = JoinCommand::removal(&self.store.snapshot(), agent);
+        self.propose_join(caller, command).await
     }
 
     async fn propose_join(&self, caller: &Caller, command: JoinCommand) -> Result<(), ServiceError> {

@@ -198,6 +198,10 @@ impl AvailabilitySource for Fakes {
         self.ingresses.lock().unwrap().clone()
     }
 
+    fn revoked_keys_in_use(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn pulls(&self) -> Vec<platformd::domain::PullProgress> {
         Vec::new()
     }

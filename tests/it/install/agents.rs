@@ -30,7 +30,7 @@ fn key_speaks_for_one_agent_until_it_is_removed() {
 
     // An agent that has never registered loses its key, too. Its id is then free for the shared secret.
     first.run(&["agents", "remove", &other.agent_id()]).expect_success();
-    other.spawn_agent(&[]).wait_for_text("does not know this agent's key");
+    other.spawn_agent(&[]).wait_for_text("this agent was removed");
     let _with_shared_secret = with_file(&shared);
     wait_for_ready(&other.agent, 200);
     first.run(&["agents", "remove", "--force", &other.agent_id()]).expect_error(1, "still in service");
@@ -47,7 +47,7 @@ fn key_speaks_for_one_agent_until_it_is_removed() {
     });
     first.run(&["agents", "remove", &one.agent_id()]).expect_error(1, "its key is revoked, and its volumes");
     first.run(&["agents", "remove", "--force", &one.agent_id()]).expect_error(0, "no longer lists volume");
-    agent.wait_for_text("does not know this agent's key");
+    agent.wait_for_text("this agent was removed");
     wait_for_ready(&one.agent, 503);
     assert_eq!(first.list("agents").len(), 1);
 }

@@ -6,6 +6,7 @@ mod files;
 mod leave;
 mod log;
 mod masters;
+mod removed;
 mod repeat;
 mod settings;
 mod without_quorum;

@@ -33,3 +33,14 @@ fn reports_proxy_on_change_and_after_registration() {
     assert_eq!(agent.register(), ["conditions []", "routes applied Some(7)"]);
     assert_eq!(TestAgent::restarted(Vec::new(), "boot").register(), ["conditions []"], "without a proxy");
 }
+
+#[test]
+fn accepts_its_removal_only_from_a_leader_with_a_current_state() {
+    let mut agent = TestAgent::new();
+    agent.check(routes(5, 7), &["update routes 7"]);
+    agent.input(Input::Disconnected);
+    for (term, index, is_accepted) in [(4, 99, false), (6, 6, false), (6, 8, true)] {
+        let effects = agent.input(Input::AgentRemoved(a_fence(term, index)));
+        assert_eq!(effects.iter().any(|it| it == "clear routes"), is_accepted, "{effects:?}");
+    }
+}

@@ -11,16 +11,24 @@ use tokio::time::timeout;
 use super::{Keys, KnownKeys, Security, certified_key, connector, refused, timed_out};
 use crate::env::{self, private_file::read_private};
 use crate::transport::{
-    AgentKeyFile, AgentSecret, Connection, DIAL_TIMEOUT, MasterList, PublicKey, SecretError,
+    AgentKeyFile, AgentSecret, Connection, DIAL_TIMEOUT, KeyResponse, PublicKey, SecretError,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStatus {
     Valid,
-    /// Never recorded, or revoked.
+    /// Passes the handshake, only so that the agent can learn of its removal.
+    Revoked,
+    /// Never recorded, or its removal is forgotten.
     Unknown,
     /// This master's state may be outdated.
     Undecided,
+}
+
+/// A connection to a master that has proven its role.
+pub enum Dialed {
+    Accepted(Connection),
+    Revoked(Connection),
 }
 
 /// Tells a master whether a key belongs to an agent.
@@ -88,17 +96,21 @@ impl Security {
     }
 
     /// Reads and stores the first message of a master. Does nothing unless this agent has its own key.
-    pub(super) async fn receive_masters(&self, connection: &mut Connection) -> io::Result<()> {
+    pub(super) async fn receive_masters(&self, mut connection: Connection) -> io::Result<Dialed> {
         let keys = self.keys();
-        let Some(own) = keys.as_ref().and_then(|keys| keys.own_key.as_ref()) else { return Ok(()) };
-        let received = timeout(DIAL_TIMEOUT, connection.receive::<MasterList>()).await;
+        let Some(own) = keys.as_ref().and_then(|keys| keys.own_key.as_ref()) else {
+            return Ok(Dialed::Accepted(connection));
+        };
+        let received = timeout(DIAL_TIMEOUT, connection.receive::<KeyResponse>()).await;
         let received = received.map_err(|_| timed_out())?.map_err(explain_alert)?;
-        let mut masters = received.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let KeyResponse::Accepted(mut masters) = received.ok_or(io::ErrorKind::UnexpectedEof)? else {
+            return Ok(Dialed::Revoked(connection));
+        };
         if masters.addresses.is_empty() {
             masters.addresses.clone_from(&own.file.masters.addresses);
         }
         if masters.keys.is_empty() || (own.is_saved && masters == own.file.masters) {
-            return Ok(());
+            return Ok(Dialed::Accepted(connection));
         }
         let (path, mut file) = (own.path.clone(), own.file.clone());
         file.masters = masters;
@@ -109,7 +121,7 @@ impl Security {
             OwnKey { is_saved: saved.is_ok(), path, file }
         };
         self.replace_keys(&Self::for_own_key(env::blocking(save).await).map_err(io::Error::other)?);
-        Ok(())
+        Ok(Dialed::Accepted(connection))
     }
 }
 
