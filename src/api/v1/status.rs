@@ -61,6 +61,7 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         backup_problem: context.backups.problem(),
         is_keyring_locked: context.service.keyring().is_locked(&whole_state),
         unreached_agents: context.unreached_agents.borrow().clone(),
+        revoked_keys_in_use: context.availability.revoked_keys_in_use(),
         failing_receivers: whole_state
             .receivers()
             .filter_map(|it| Some((it.subject(), context.deliveries.latest(&it)?.failure?)))

@@ -167,6 +167,8 @@ problem_codes! {
     AgentFailingStarts = "agent_failing_starts",
     /// An agent has joined, but never registered.
     AgentUnregistered = "agent_unregistered",
+    /// An agent was removed, but still calls.
+    AgentRemoved = "agent_removed",
     /// The link to another datacenter is down, or was disconnected.
     DatacenterUnreachable = "datacenter_unreachable",
     MasterUnreachable = "master_unreachable",

@@ -159,8 +159,7 @@ impl ClusterService {
         // If the agent returns, its volumes are unclaimed.
         let forget = (view.level() >= Level::RECOVERY)
             .then(|| Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() });
-        let revoke =
-            has_key.then(|| Command::Join(Box::new(JoinCommand::RevokeAgentKey { agent: agent.clone() })));
+        let revoke = has_key.then(|| Command::Join(Box::new(JoinCommand::removal(&view, agent.clone()))));
         let given_up: Vec<_> = volumes.into_iter().map(|it| (it.agent, it.instance)).collect();
         let loss = (view.level() >= Level::V0_4 && !given_up.is_empty())
             .then(|| RecoveryChange::RecordLoss(given_up).into());

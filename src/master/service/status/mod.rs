@@ -9,6 +9,7 @@ mod closed_ports;
 mod error_rates;
 mod masters;
 mod notices;
+mod removed_agents;
 mod settings;
 mod stored_images;
 mod volume_backups;
@@ -67,6 +68,8 @@ pub struct LeaderFacts {
     pub is_keyring_locked: bool,
     /// The agents that this master cannot reach, each with the address that it has tried.
     pub unreached_agents: BTreeMap<AgentId, String>,
+    /// The keys with which removed agents have recently called.
+    pub revoked_keys_in_use: Vec<String>,
     /// The receivers of notifications that this master cannot reach, each with the reason.
     pub failing_receivers: Vec<(String, String)>,
 }
@@ -228,6 +231,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
     problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state, &facts.masters));
+    problems.extend(removed_agents::problems(state, &facts.revoked_keys_in_use));
     problems.extend(settings::problems(state, facts));
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
     problems.extend(volume_backups::problems(state, now));
