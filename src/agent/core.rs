@@ -373,6 +373,11 @@ impl AgentCore {
                     self.change_volumes(actions, batch);
                 }
             }
+            FromMaster::ImageVolumes { fence, statuses } => {
+                if self.accept_fence(&fence, batch) {
+                    batch.act(Effect::ExpireImageVolumes { epoch: fence.epoch, statuses });
+                }
+            }
             FromMaster::RemoveVolumes { .. } => {} // An older leader names every volume that its state lacks.
             FromMaster::RemoveImages { fence, images } => {
                 if self.accept_fence(&fence, batch) {

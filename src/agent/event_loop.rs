@@ -24,6 +24,7 @@ use super::view::AgentView;
 use super::{HostDns, HostProxy};
 use platformd_base::env::{self, Clock};
 use platformd_base::transport::Security;
+use platformd_core::domain::image_volume::{ImageVolume, ImageVolumeUsage};
 use platformd_core::domain::{
     AgentConditions, Level, MachineReport, PortRanges, Setting, TaskId, TaskState, Timestamp,
 };
@@ -169,6 +170,9 @@ impl EventLoop {
 
     async fn run_periodic_checks(&mut self) {
         self.exclude_task_ports_from_proxy();
+        // Volumes expire only in response to a report.
+        self.sent_machine
+            .take_if(|sent| sent.image_volumes.iter().any(|it| it.usage != ImageVolumeUsage::Mounted));
         self.report_machine();
         let proxy_ports = self.proxy.as_ref().map(|proxy| proxy.listening_ports()).unwrap_or_default();
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
@@ -190,10 +194,16 @@ impl EventLoop {
         if let Some(problem) = self.proxy.as_ref().and_then(|proxy| proxy.project_problem()) {
             report.set_project_problem(&problem);
         }
+        report.image_volumes = self.image_volumes();
         if self.core.can_send(Level::V0_3) && self.sent_machine.as_ref() != Some(&report) {
             self.sent_machine = Some(report.clone());
             self.send(FromAgent::Machine(report));
         }
+    }
+
+    fn image_volumes(&self) -> Vec<ImageVolume> {
+        let store = self.operations.image_volumes().filter(|_| self.core.can_send(Level::V0_4));
+        store.map(|store| store.report()).unwrap_or_default()
     }
 
     fn list_volumes(&mut self) {
@@ -228,6 +238,10 @@ impl EventLoop {
         let may_have_new_volume = matches!(&input, Input::TaskStarted { task, .. } if has_volumes(task))
             || matches!(&input, Input::TaskRemoved { task, .. } if has_project(task));
         let is_start = matches!(input, Input::TaskStarted { .. });
+        // The leader must know of a task's volumes by the time that the task runs, since an upgrade may follow at once.
+        if (is_start || matches!(input, Input::TasksListed(_))) && !self.image_volumes().is_empty() {
+            self.report_machine();
+        }
         self.handle(input).await;
         if is_start {
             self.exclude_task_ports_from_proxy(); // The address of a container is known only now.
@@ -384,6 +398,12 @@ impl EventLoop {
                 self.list_volumes();
             }
             Effect::RemoveImages(images) => self.operations.remove_images(images),
+            Effect::ExpireImageVolumes { epoch, statuses } => {
+                if let Some(store) = self.operations.image_volumes() {
+                    let retention = self.volume_retention;
+                    self.operations.run(async move { store.expire(epoch, statuses, retention).await });
+                }
+            }
             Effect::ListVolumes => self.list_volumes(),
             Effect::ChangeVolumes(actions) => self.operations.change_volumes(actions),
             Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {

@@ -293,6 +293,7 @@ impl Agent {
             proxy: proxy.clone().filter(|_| settings.updates_proxy),
         };
         if let Some(images) = dependencies.driver.images() {
+            records.iter().for_each(|record| images.volumes().adopt(&record.launch));
             images.set_source(driver::image_store::ImageSource {
                 agent: data_dir.agent_id().clone(),
                 identity_token: data_dir.identity_token().clone(),

@@ -20,6 +20,7 @@ use super::checks::health::{self, HealthProbe, PROBES_MAX};
 use super::checks::readiness_probe::probe_until_ready;
 use super::core::effect::{Input, PortInUse, Timer};
 use super::core::readiness;
+use super::driver::image_store::ImageVolumeStore;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
 use super::storage::checkpoint::Checkpoints;
@@ -311,6 +312,10 @@ impl Operations {
                 }
             }
         });
+    }
+
+    pub(super) fn image_volumes(&self) -> Option<Arc<dyn ImageVolumeStore>> {
+        Some(self.driver.images()?.volumes())
     }
 
     pub(super) fn list_unused_images(&mut self) {

@@ -277,6 +277,7 @@ impl Agent {
                         | FromMaster::Catalog(_)
                         | FromMaster::SendCatalog | FromMaster::Settings { .. }
                         | FromMaster::ExecutorMessage { .. }
+                        | FromMaster::ImageVolumes { .. }
                         | FromMaster::RemoveImages { .. }
                         | FromMaster::RemoveVolumes { .. }
                         | FromMaster::Refuse { .. } => {}

@@ -211,6 +211,7 @@ fn describe(effect: &Effect) -> String {
         Effect::Send(FromAgent::Heartbeat { .. }) => "heartbeat".to_owned(),
         Effect::Send(FromAgent::Machine(report)) => format!("{report:?}"),
         Effect::ClearRoutes => "clear routes".to_owned(),
+        Effect::ExpireImageVolumes { statuses, .. } => format!("{statuses:?}"),
         Effect::ApplySettings(settings) => format!("{settings:?}"),
         Effect::Send(FromAgent::ExecutorMessage { .. }) => "executor message".to_owned(),
         Effect::Send(FromAgent::Measured(report)) => format!("{report:?}"),

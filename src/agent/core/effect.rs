@@ -9,6 +9,7 @@ use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use crate::checks::check_target::TaskNetwork;
 use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use platformd_core::domain::image_volume::ImageVolumeStatus;
 use platformd_core::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
     StoredVolume, TaskId, TaskLaunch, UnusedImage, VolumeAction,
@@ -191,6 +192,10 @@ pub(crate) enum Effect {
     UpdateRoutes(Routes),
     /// Empties the routing table and the catalog, also on disk.
     ClearRoutes,
+    ExpireImageVolumes {
+        epoch: u64,
+        statuses: Vec<(String, ImageVolumeStatus)>,
+    },
     ApplySettings(platformd_core::protocol::SharedSettings),
     /// Passes changes of the service catalog on to the DNS server.
     UpdateCatalog(CatalogChanges),

@@ -1,13 +1,16 @@
 //! What the agent needs from a container runtime that stores images.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use platformd_base::env;
 use platformd_base::transport::Security;
 use platformd_core::domain::image::ImageDetails;
-use platformd_core::domain::{AgentId, PullProgress, UnusedImage};
+use platformd_core::domain::image_volume::{ImageVolume, ImageVolumeStatus};
+use platformd_core::domain::{AgentId, PullProgress, TaskLaunch, UnusedImage};
 use platformd_core::protocol::IdentityToken;
 
 /// Percentage of the runtime's disk above which unused images are deleted, unless `--image-gc-threshold` overrides it.
@@ -52,7 +55,26 @@ impl ImageSource {
     }
 }
 
+/// The volumes that the runtime has created for the `VOLUME` paths of images.
+pub trait ImageVolumeStore: Send + Sync + 'static {
+    /// Names a task of an earlier run, whose volumes an older agent has not recorded. Call it before any task starts or
+    /// is removed.
+    fn adopt(&self, launch: &TaskLaunch);
+
+    fn report(&self) -> Vec<ImageVolume>;
+
+    /// Deletes the volumes that leaders have named as unneeded for `retention`.
+    fn expire(
+        &self,
+        epoch: u64,
+        statuses: Vec<(String, ImageVolumeStatus)>,
+        retention: Duration,
+    ) -> BoxFuture<'_, ()>;
+}
+
 pub trait ImageStore: Send + Sync + 'static {
+    fn volumes(&self) -> Arc<dyn ImageVolumeStore>;
+
     /// Replaces all earlier ones.
     fn set_logins(&self, logins: Logins);
 

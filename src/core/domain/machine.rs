@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_conditions::CONDITION_CHARS_MAX;
 use super::agent_limits::NAME_BYTES_MAX;
+use super::image_volume::{IMAGE_VOLUMES_MAX, ImageVolume};
 use super::{Setting, condition_message};
 
 /// More than any release has.
@@ -21,6 +22,9 @@ pub struct MachineReport {
     /// Only agents report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_restic: bool,
+    /// Only agents report them, from [`super::Level::V0_4`] on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub image_volumes: Vec<ImageVolume>,
 }
 
 impl MachineReport {
@@ -43,6 +47,8 @@ impl MachineReport {
         self.name.len() <= NAME_BYTES_MAX
             && self.problems.len() <= PROBLEMS_MAX
             && self.problems.iter().all(is_valid)
+            && self.image_volumes.len() <= IMAGE_VOLUMES_MAX
+            && self.image_volumes.iter().all(ImageVolume::is_within_limits)
     }
 }
 

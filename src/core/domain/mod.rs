@@ -28,6 +28,7 @@ pub mod health_check;
 pub mod host_route;
 pub mod id;
 pub mod image;
+pub mod image_volume;
 pub mod instance;
 pub mod job;
 pub mod launch;

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::domain::image_volume::ImageVolumeStatus;
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, FileContent, ImageDigests, InstanceId, Level,
     PortRanges, PullProgress, StoredVolume, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId,
@@ -137,7 +138,8 @@ pub enum FromAgent {
     /// All persistent volumes. Sent after each registration, and repeatedly while there are any. Replaces
     /// `UnusedVolumes` from [`Level::RECOVERY`] on.
     Volumes { volumes: Vec<StoredVolume> },
-    /// Sent when it changes, and after each registration. From [`Level::V0_3`] on.
+    /// Sent when it changes, after each registration, and repeatedly while it has volumes that no task mounts. From
+    /// [`Level::V0_3`] on.
     Machine(crate::domain::MachineReport),
 }
 
@@ -282,6 +284,8 @@ pub enum FromMaster {
     /// Sent after the registration, when they change, and before an assignment that needs another login. From
     /// [`Level::V0_3`] on.
     Settings { fence: Fence, settings: SharedSettings },
+    /// The response to a [`FromAgent::Machine`] with such volumes, by their names. From [`Level::V0_4`] on.
+    ImageVolumes { fence: Fence, statuses: Vec<(String, ImageVolumeStatus)> },
 }
 
 /// All that an agent with a revoked key gets. From [`Level::V0_4`] on.

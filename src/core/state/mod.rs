@@ -20,6 +20,7 @@ pub mod frameworks;
 mod groups;
 pub mod history;
 mod hosts;
+mod image_volumes;
 mod images;
 mod index;
 mod instance_state;

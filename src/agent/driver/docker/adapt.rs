@@ -63,13 +63,13 @@ impl DockerDriver {
         Ok(info)
     }
 
-    /// Asks the engine for the settings of the image, unless they are given. Returns the user of the container, or
-    /// [`CallError::NotFound`] if the engine does not have the image.
+    /// Asks the engine for the settings of the image, unless they are given. Returns the user of the container and the
+    /// `VOLUME` paths, or [`CallError::NotFound`] if the engine does not have the image.
     pub(super) async fn adapt(
         &self,
         body: &mut ContainerCreateBody,
         mut image: Option<ImageConfig>,
-    ) -> Result<String, CallError> {
+    ) -> Result<(String, Vec<String>), CallError> {
         let name = body.image.as_deref().unwrap_or_default();
         // The name becomes a part of a URL. The engine rejects invalid names when the container is created.
         let is_plain = !name.contains("..")
@@ -81,7 +81,8 @@ impl DockerDriver {
         }
         let image = image.unwrap_or_default();
         adapt(body, &self.engine_info().await?, &image);
-        Ok(body.user.clone().filter(|user| !user.is_empty()).or(image.user).unwrap_or_default())
+        let user = body.user.clone().filter(|user| !user.is_empty()).or(image.user);
+        Ok((user.unwrap_or_default(), image.volumes.unwrap_or_default()))
     }
 }
 

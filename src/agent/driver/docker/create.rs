@@ -140,7 +140,7 @@ fn labels(launch: &TaskLaunch, settings: &DockerSettings) -> HashMap<String, Str
     ])
 }
 
-fn mounts(
+pub(super) fn mounts(
     launch: &TaskLaunch,
     container: &LaunchContainer,
     sandbox: &Path,

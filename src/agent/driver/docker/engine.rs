@@ -16,8 +16,9 @@ use bollard::models::{
 };
 use bollard::query_parameters::{
     CreateContainerOptions, CreateContainerOptionsBuilder, KillContainerOptionsBuilder,
-    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder,
-    StopContainerOptionsBuilder, UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
+    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, RemoveContainerOptionsBuilder,
+    StatsOptionsBuilder, StopContainerOptionsBuilder, UploadToContainerOptionsBuilder,
+    WaitContainerOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, body_full};
 use futures_util::future::join;
@@ -288,7 +289,15 @@ impl Engine {
 
     /// Refuses to remove a running container, unless `force` is set.
     pub(super) async fn remove(&self, id: &str, force: bool) -> Result<(), CallError> {
-        let options = RemoveContainerOptionsBuilder::default().v(true).force(force).build();
+        self.remove_with(id, RemoveContainerOptionsBuilder::default().v(true).force(force).build()).await
+    }
+
+    /// As [`Engine::remove`], but the container's anonymous volumes stay.
+    pub(super) async fn remove_without_volumes(&self, id: &str, force: bool) -> Result<(), CallError> {
+        self.remove_with(id, RemoveContainerOptionsBuilder::default().force(force).build()).await
+    }
+
+    async fn remove_with(&self, id: &str, options: RemoveContainerOptions) -> Result<(), CallError> {
         within(CHANGE_TIMEOUT, self.docker()?.remove_container(id, Some(options))).await
     }
 

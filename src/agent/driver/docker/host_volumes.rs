@@ -9,31 +9,36 @@ use std::path::{Path, PathBuf};
 use bollard::models::ContainerSummary;
 
 use super::engine::CallError;
+use super::image_mounts::DataDirectory;
 use super::{DockerDriver, LABEL_TASK};
-use platformd_core::domain::LaunchContainer;
+use platformd_core::domain::TaskLaunch;
 
 impl DockerDriver {
-    /// Runs `start`, which makes the engine mount the volumes of `container`.
+    /// Runs `start`, which makes the engine mount the volumes of `launch`. It must itself check the paths of `dirs`.
     pub(super) async fn with_stable_paths(
         &self,
-        container: &LaunchContainer,
+        launch: &TaskLaunch,
+        dirs: &[DataDirectory],
         start: impl Future<Output = Result<(), CallError>>,
     ) -> Result<(), CallError> {
-        let paths = container.volumes.iter().map(|volume| Path::new(&volume.host_path));
+        let volumes = launch.container.iter().flat_map(|container| &container.volumes);
+        let paths = volumes.map(|volume| Path::new(&volume.host_path));
         let paths: Vec<&Path> = paths.filter(|path| path.is_absolute()).collect();
         let replaceable: Vec<&Path> =
             paths.iter().copied().filter(|path| self.settings.allow.is_replaceable(path)).collect();
-        if paths.is_empty() {
+        let nested = dirs.iter().filter(|dir| dir.is_nested()).map(|dir| dir.path.as_path());
+        let guarded: Vec<&Path> = nested.chain(replaceable.iter().copied()).collect();
+        if paths.is_empty() && guarded.is_empty() && !launch.has_persistent_volumes() {
             return start.await;
         }
-        if replaceable.is_empty() {
+        if guarded.is_empty() {
             // This container must not begin to write during the start of another one.
             let _shared = self.host_mounts.read().await;
             return start.await;
         }
         let _exclusive = self.host_mounts.write().await;
         let started = async {
-            self.pause_writers(&replaceable).await?;
+            self.pause_writers(&guarded).await?;
             for path in &replaceable {
                 self.settings
                     .allow

@@ -1,5 +1,5 @@
 //! Fills an empty directory of a project's volume with the files that the image has at its path, as Docker does for a
-//! named volume.
+//! named volume, or with those that an earlier task had in a `VOLUME` there.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -15,51 +15,81 @@ use tar::{Archive, EntryType};
 
 use super::DockerDriver;
 use super::engine::{CallError, within};
+use super::image_mounts::{DataDirectory, volume_mount};
 use platformd_base::env;
-use platformd_core::domain::{TaskLaunch, VolumeSource};
+use platformd_core::domain::TaskLaunch;
 
 /// Longest time for the files of one directory.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl DockerDriver {
+    /// Whether the agent can give files the owners that they have in a container.
+    pub(super) async fn keeps_owners(&self) -> Result<bool, CallError> {
+        Ok(!self.engine_info().await?.maps_users && rustix::process::geteuid().is_root())
+    }
+
     /// `container` is the task's, and has not run yet.
     pub(super) async fn fill_empty_directories(
         &self,
         container: &str,
         launch: &TaskLaunch,
+        dirs: &[DataDirectory],
     ) -> Result<(), CallError> {
-        let of_project =
-            launch.agent_volumes.iter().filter(|it| matches!(it.source, VolumeSource::Project { .. }));
-        let mounts = of_project
-            .filter_map(|volume| launch.mounts.iter().find(|it| it.container_path == volume.container_path));
-        let empty: Vec<_> = mounts.filter(|mount| is_empty(&mount.source)).collect();
+        let (empty, with_files): (Vec<_>, Vec<_>) = dirs.iter().partition(|dir| dir.is_empty());
+        if let Some(dir) = with_files.iter().find(|dir| dir.earlier_volume.is_some()) {
+            return Err(refused(&dir.container_path, &io::ErrorKind::DirectoryNotEmpty.into()));
+        }
         if empty.is_empty() {
             return Ok(());
         }
         // In the task's container, the mounts hide the image's files. This one is never started.
         let name = format!("pd-files-{}", launch.task);
+        let earlier = empty
+            .iter()
+            .filter_map(|dir| Some(volume_mount(dir.earlier_volume.as_ref()?, &dir.container_path)));
+        let mounts: Vec<_> = earlier.collect();
+        // Podman would delete the earlier volumes with the container.
+        let remove = async || {
+            if mounts.is_empty() {
+                self.engine.remove(&name, true).await
+            } else {
+                self.engine.remove_without_volumes(&name, true).await
+            }
+        };
         let body = ContainerCreateBody {
             image: self.engine.inspect(container).await?.inspect.image,
             entrypoint: Some(vec!["true".to_owned()]),
-            host_config: Some(HostConfig { network_mode: Some("none".to_owned()), ..HostConfig::default() }),
+            host_config: Some(HostConfig {
+                network_mode: Some("none".to_owned()),
+                mounts: Some(mounts.clone()),
+                ..HostConfig::default()
+            }),
             ..ContainerCreateBody::default()
         };
-        let _may_not_exist = self.engine.remove(&name, true).await;
-        let keeps_owners = !self.engine_info().await?.maps_users && rustix::process::geteuid().is_root();
+        let _may_not_exist = remove().await;
+        let keeps_owners = self.keeps_owners().await?;
         let source = self.engine.create(&name, body).await?;
         let work_dir = self.settings.tasks.join(launch.task.as_str());
         let fill_all = async {
             for mount in empty {
+                mount.create()?;
                 let archive = self.download(&source, &mount.container_path, &work_dir).await?;
-                let dir = mount.source.clone();
+                let dir = mount.path.clone();
                 env::blocking(move || fill(&dir, archive.as_deref(), keeps_owners))
                     .await
                     .map_err(|error| refused(&mount.container_path, &error))?;
+                if let Some(volume) = &mount.earlier_volume {
+                    let dir = mount.path.clone();
+                    let synced =
+                        env::blocking(move || io::Result::Ok(rustix::fs::syncfs(File::open(dir)?)?)).await;
+                    synced.map_err(|error| refused(&mount.container_path, &error))?;
+                    self.record_copy(volume).await?;
+                }
             }
             Ok(())
         };
         let filled = fill_all.await;
-        let _best_effort = self.engine.remove(&source, true).await;
+        let _best_effort = remove().await;
         filled
     }
 

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 use super::DockerSettings;
 use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine};
+use super::image_volumes::ImageVolumes;
 use super::pull::Puller;
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
-use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, Logins};
+use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, ImageVolumeStore, Logins};
 use platformd_base::env;
 use platformd_core::domain::image::{ImageDetails, UNUSED_IMAGES_MAX, is_image_digest};
 use platformd_core::domain::stored_image::is_in_cluster_registry;
@@ -32,6 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 
 pub(super) struct Images {
     pub(super) puller: Puller,
+    pub(super) volumes: Arc<ImageVolumes>,
     engine: Engine,
     pulled: Arc<PulledImages>,
     docker_config: Option<PathBuf>,
@@ -55,6 +57,10 @@ impl Images {
         let pulled = Arc::new(PulledImages::load(settings.pulled_images.clone()));
         Self {
             puller: Puller::new(engine.clone(), Arc::clone(&pulled), settings.docker_config.clone()),
+            volumes: Arc::new(ImageVolumes::load(
+                engine.clone(),
+                settings.tasks.with_file_name("image-volumes.json"),
+            )),
             engine: engine.clone(),
             pulled,
             docker_config: settings.docker_config.clone(),
@@ -243,6 +249,10 @@ impl Images {
 }
 
 impl ImageStore for Images {
+    fn volumes(&self) -> Arc<dyn ImageVolumeStore> {
+        self.volumes.clone()
+    }
+
     fn set_logins(&self, logins: Logins) {
         *lock(&self.puller.logins) = logins;
     }

@@ -18,6 +18,8 @@ mod engine;
 mod engine_images;
 mod host_volumes;
 mod image_files;
+mod image_mounts;
+mod image_volumes;
 mod images;
 mod leftovers;
 mod load;
@@ -221,13 +223,13 @@ impl DockerDriver {
             Some(project) => self.join_project(&launch.task, project, &mut body).await?,
             None => (Arc::default(), self.choose_name_server(&mut body).await),
         };
-        let mut created = self.create(&name, body.clone(), config).await;
+        let mut created = self.create(launch, body.clone(), config).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
             match self.images.puller.find_by_digest(&image).await {
                 Some(id) => body.image = Some(id),
                 None => self.images.puller.pull(&image, &request).await?,
             }
-            created = self.create(&name, body, None).await;
+            created = self.create(launch, body, None).await;
         }
         let id = match created {
             Ok(created) => self.start_new(&created, launch, container).await.map(|()| created.id),
@@ -263,13 +265,15 @@ impl DockerDriver {
 
     async fn create(
         &self,
-        name: &str,
+        launch: &TaskLaunch,
         mut body: ContainerCreateBody,
         image: Option<ImageConfig>,
     ) -> Result<CreatedContainer, CallError> {
-        let user = self.adapt(&mut body, image).await?;
+        let (user, volumes) = self.adapt(&mut body, image).await?;
         let _permit = self.starts.acquire().await;
-        Ok(CreatedContainer { id: self.engine.create(name, body).await?, user })
+        let id =
+            self.create_with_image_volumes(&container_name(&launch.task), body, launch, &volumes).await?;
+        Ok(CreatedContainer { id, user })
     }
 
     /// Starts a container that has never run. Removes it if that fails.
@@ -280,12 +284,7 @@ impl DockerDriver {
         container: &LaunchContainer,
     ) -> Result<(), DriverError> {
         let (id, task) = (&created.id, &launch.task);
-        let start = async {
-            self.share_files(created, launch).await?;
-            let _permit = self.starts.acquire().await;
-            start::link_files_and_start(&self.engine, id, launch).await
-        };
-        let reason = match self.with_stable_paths(container, start).await {
+        let reason = match self.prepare_and_start(created, launch).await {
             Ok(()) => return Ok(()),
             Err(CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason)) => {
                 reason
@@ -298,8 +297,9 @@ impl DockerDriver {
                 tracing::warn!(%task, reason, "container runs although the engine reported a failed start");
                 Ok(())
             }
-            Ok(_) | Err(CallError::NotFound(_)) => {
-                let _best_effort = self.engine.remove(id, true).await;
+            Err(CallError::NotFound(_)) => Err(start::start_error(&reason, &container.image)),
+            Ok(found) => {
+                let _best_effort = self.images.volumes.remove_container(&found).await;
                 Err(start::start_error(&reason, &container.image))
             }
             Err(error) => {
@@ -381,8 +381,7 @@ impl DockerDriver {
 
     async fn remove_task(&self, handle: &TaskHandle) -> Result<(), DriverError> {
         match self.find(handle).await {
-            // Only a container that has never run is removed by force, since a late start may be under way.
-            Ok(found) => match self.engine.remove(&found.id, !has_run(&found.inspect)).await {
+            Ok(found) => match self.images.volumes.remove_container(&found).await {
                 Ok(()) | Err(CallError::NotFound(_)) => {}
                 Err(error) => {
                     return Err(error
@@ -393,6 +392,7 @@ impl DockerDriver {
             Err(error) => return Err(error),
         }
         self.kill_deadlines.remove(&handle.task);
+        self.images.volumes.on_task_removed(&handle.task).await;
         self.images.on_container_removed();
         self.remove_unused_networks().await;
         let dir = task_dir(&self.settings.tasks, &handle.task)?;
@@ -406,6 +406,8 @@ impl DockerDriver {
         self.resume_after_interruption().await;
         let containers = self.engine.list_labelled(LABEL_TASK.to_owned()).await;
         let containers = containers.map_err(|error| error.into_driver_error("cannot list containers"))?;
+        // Adopts the volumes of earlier containers. After a failure, the next use tries again.
+        drop(self.images.volumes.lock().await);
         self.remove_unused_networks().await;
         let mut handles: Vec<TaskHandle> =
             containers.into_iter().filter_map(|container| self.own_handle(container)).collect();

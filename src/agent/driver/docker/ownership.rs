@@ -31,7 +31,6 @@ impl DockerDriver {
         CreatedContainer { id, user }: &CreatedContainer,
         launch: &TaskLaunch,
     ) -> Result<(), CallError> {
-        self.fill_empty_directories(id, launch).await?;
         let maps_users = self.engine_info().await?.maps_users;
         let owner = if maps_users { None } else { self.find_owner(id, user).await? };
         if owner.is_some_and(|owner| owner.user == 0) {

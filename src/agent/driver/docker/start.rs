@@ -3,17 +3,33 @@
 //! The symlinks point into a mounted directory, because a bind-mounted file cannot be replaced while the container
 //! runs.
 
-use super::archive;
 use super::engine::{CallError, Engine};
+use super::image_mounts::DataDirectory;
+use super::{CreatedContainer, DockerDriver, archive};
 use crate::driver::DriverError;
 use crate::driver::volumes::{KEY_FILES_INSIDE, key_files};
 use platformd_core::domain::TaskLaunch;
 
-pub(super) async fn link_files_and_start(
-    engine: &Engine,
-    id: &str,
-    launch: &TaskLaunch,
-) -> Result<(), CallError> {
+impl DockerDriver {
+    pub(super) async fn prepare_and_start(
+        &self,
+        created: &CreatedContainer,
+        launch: &TaskLaunch,
+    ) -> Result<(), CallError> {
+        let dirs = self.prepare_data_directories(&created.id, launch).await?;
+        let start = async {
+            self.fill_empty_directories(&created.id, launch, &dirs).await?;
+            // Also refuses links, which the image's files may have brought.
+            dirs.iter().try_for_each(DataDirectory::create)?;
+            self.share_files(created, launch).await?;
+            let _permit = self.starts.acquire().await;
+            link_files_and_start(&self.engine, &created.id, launch).await
+        };
+        self.with_stable_paths(launch, &dirs, start).await
+    }
+}
+
+async fn link_files_and_start(engine: &Engine, id: &str, launch: &TaskLaunch) -> Result<(), CallError> {
     let files = key_files(&launch.agent_volumes).filter(|(_, path)| path.starts_with('/'));
     let links: Vec<u8> = files
         .flat_map(|(at, path)| {

@@ -76,18 +76,25 @@ fn describe(service: &Service, spec: &RunSpec, image: &ImageDetails) -> Vec<Stri
         Ok(DockerParameter::Tmpfs { path, .. }) => Some(path),
         _ => None,
     });
-    let volumes = spec.container.iter().flat_map(|it| &it.volumes).map(|it| it.container_path.clone());
-    let targets: Vec<String> = volumes.chain(in_memory).collect();
-    // The engine mounts a volume of its own there, also below a mount of the file.
-    let unmounted =
-        image.volumes.iter().filter(|path| targets.iter().all(|it| Path::new(it) != Path::new(path)));
-    let lost = |path| {
+    let in_memory: Vec<String> = in_memory.collect();
+    let is_mounted = |path: &Path| {
+        let volumes = spec.container.iter().flat_map(|it| &it.volumes);
+        let nearest = volumes
+            .filter(|it| path.starts_with(&it.container_path))
+            .max_by_key(|it| it.container_path.len());
+        in_memory.iter().any(|it| Path::new(it) == path)
+            || nearest.is_some_and(|it| {
+                Path::new(&it.container_path) == path || (!it.read_only && it.secret.is_none())
+            })
+    };
+    let unmounted = image.volumes.iter().filter(|path| !is_mounted(Path::new(path)));
+    let unprotected = |path| {
         format!(
-            "{place}: {name}: its image keeps data in {path}, which is lost whenever an instance is replaced; to keep it, mount a named volume there"
+            "{place}: {name}: its image keeps data in {path}, so upgrades stop the service first. That data is in no backup, and an instance on another agent starts without it; mount a named volume there, or a tmpfs if it need not be kept"
         )
     };
     let unused = (image.has_health_check && spec.health_checks.is_empty() && !service.has_check_key).then(|| {
         format!("{place}: {name}: the HEALTHCHECK of its image is not used; to use it, add 'healthcheck: {{interval: 30s}}'")
     });
-    unmounted.map(lost).chain(unused).collect()
+    unmounted.map(unprotected).chain(unused).collect()
 }
