@@ -192,6 +192,10 @@ problem_codes! {
     VolumeBackupOverdue = "volume_backup_overdue",
     /// An app writes to a directory of the host, which no backup has.
     HostDirectoryUnprotected = "host_directory_unprotected",
+    /// No instance has the data that an earlier one had in a `VOLUME` of its image.
+    ImageVolumeUnused = "image_volume_unused",
+    /// An app has data in a `VOLUME` of its image, which no backup has.
+    ImageVolumeUnprotected = "image_volume_unprotected",
     ResticMissing = "restic_missing",
     SecretsUnreadable = "secrets_unreadable",
     /// A master has a flag that contradicts a setting of the cluster, or lacks one that other masters have.

@@ -227,6 +227,11 @@ impl Fallback {
         Self { reason: reason.to_owned() }
     }
 
+    pub fn image_volumes() -> Self {
+        let reason = "old instances stop first, so that new ones get the data in the VOLUME of their image";
+        Self { reason: reason.to_owned() }
+    }
+
     pub fn reason(&self) -> &str {
         &self.reason
     }

@@ -93,6 +93,12 @@ impl StepPlanner<'_> {
         if rollout.phase == RolloutPhase::Replacing {
             return self.replace(app, app_version, counts);
         }
+        if rollout.phase == RolloutPhase::Starting && self.state.passes_on_image_volumes(app_version) {
+            let next = replace_in_batches(self.deployment, rollout, app_version);
+            let fallback = Some(Fallback::image_volumes());
+            self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { fallback, ..next })));
+            return false;
+        }
         if rollout.phase != RolloutPhase::Baking {
             self.stop_unused(app, app_version);
         }
@@ -244,7 +250,8 @@ impl StepPlanner<'_> {
         let target = app_version.spec.instances;
         let bounds = Bounds::of(target, &app_version.spec.upgrade);
         // With `everyAgent`, the old instance must stop before its replacement starts on the same agent.
-        let bounds = if app_version.spec.is_on_every_agent() { bounds.for_restart() } else { bounds };
+        let stops_first = app_version.spec.is_on_every_agent() || state.passes_on_image_volumes(app_version);
+        let bounds = if stops_first { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
         let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();

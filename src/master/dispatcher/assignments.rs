@@ -25,6 +25,8 @@ pub(super) type SentAssignment = (u32, DesiredState, u64);
 pub(super) enum DesiredState {
     Run,
     Stop,
+    /// Nothing is sent yet; see [`ClusterState::awaits_image_volume`].
+    Wait,
 }
 
 /// Returns `None` if the task should be neither started nor stopped.
@@ -56,23 +58,28 @@ pub(super) fn changed_assignments(
     rows.filter_map(|row| changed_assignment(state, row, previous.remove(&row.id), sent)).collect()
 }
 
-/// Like [`changed_assignments`], but only for some instances.
+/// Like [`changed_assignments`], but only for some instances, and for those that wait.
 pub(super) fn changed_assignments_of(
     agent: &AgentId,
     instances: &[InstanceId],
     state: &ClusterState,
     sent: &mut SentAssignments,
 ) -> Vec<Assignment> {
+    let waiting: Vec<InstanceId> = waiting_instances(sent).cloned().collect();
     let is_on_agent = |row: &&std::sync::Arc<InstanceRow>| {
         row.task.as_ref().is_some_and(|task| task.is_live() && task.agent == *agent)
     };
     let mut changed = Vec::new();
-    for id in instances {
+    for id in instances.iter().chain(&waiting) {
         let previous = sent.remove(id);
         let row = state.instances.get(id).filter(is_on_agent);
         changed.extend(row.and_then(|row| changed_assignment(state, row, previous, sent)));
     }
     changed
+}
+
+pub(super) fn waiting_instances(sent: &SentAssignments) -> impl Iterator<Item = &InstanceId> {
+    sent.iter().filter(|(_, (_, state, _))| *state == DesiredState::Wait).map(|(id, _)| id)
 }
 
 /// Returns the assignment if it differs from the `previous` one, and adds it to `sent`.
@@ -84,12 +91,19 @@ fn changed_assignment(
 ) -> Option<Assignment> {
     let task = row.task.as_ref()?;
     let desired_state = desired_state(row, task)?;
+    let was_sent =
+        previous.is_some_and(|(attempt, sent, _)| attempt == task.attempt && sent != DesiredState::Wait);
+    if desired_state == DesiredState::Run && !was_sent && state.awaits_image_volume(row, task) {
+        sent.insert(row.id.clone(), (task.attempt, DesiredState::Wait, 0));
+        return None;
+    }
     let current = (task.attempt, desired_state, state.app_version_of(row).map_or(0, reload_index));
     if previous == Some(current) {
         sent.insert(row.id.clone(), current);
         return None;
     }
     let assignment = match desired_state {
+        DesiredState::Wait => None,
         DesiredState::Run => launch_of(state, row, task).map(|launch| Assignment::Run(Box::new(launch))),
         DesiredState::Stop => Some(stop(state, row, task)),
     }?;

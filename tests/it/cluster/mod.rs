@@ -21,6 +21,7 @@ mod fleet;
 mod harness;
 mod health;
 pub mod host_names;
+mod image_volumes;
 mod inputs;
 mod interrupts;
 mod jobs;

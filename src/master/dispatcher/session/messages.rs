@@ -2,11 +2,12 @@
 
 use super::Session;
 use super::event::ClosedBy;
+use crate::dispatcher::assignments::waiting_instances;
 use crate::dispatcher::reports::PendingReport;
 use crate::dispatcher::routes::SentRoutes;
 use crate::dispatcher::{images, volumes};
 use platformd_base::env::{Clock as _, SystemClock};
-use platformd_core::domain::{Level, Timestamp, agent_limits};
+use platformd_core::domain::{Level, MachineReport, Timestamp, agent_limits};
 use platformd_core::protocol::{FromAgent, FromMaster, ImageReport};
 
 impl Session {
@@ -15,6 +16,12 @@ impl Session {
             && let Some(changes) = self.measurements.take_changes()
         {
             self.send(&FromMaster::Measure(changes)).await?;
+        }
+        // A wait also ends if the other task returns to service, which changes no assignment.
+        if matches!(message, FromAgent::Heartbeat { .. })
+            && waiting_instances(&self.sent_assignments).next().is_some()
+        {
+            self.send_changes().await?;
         }
         match message {
             FromAgent::Register(_) => Err(ClosedBy::Master), // Allowed only as the first message.
@@ -46,11 +53,7 @@ impl Session {
                 self.pending.push_back(PendingReport::Conditions(conditions));
                 Ok(())
             }
-            FromAgent::Machine(report) => {
-                let is_valid = self.level >= Level::V0_3 && report.is_within_limits();
-                self.pending.extend(is_valid.then(|| PendingReport::Machine(report.into())));
-                Ok(())
-            }
+            FromAgent::Machine(report) => self.on_machine_report(report).await,
             FromAgent::ExecutorMessage { executor, data } => {
                 if self.store.snapshot().task(&executor).is_some_and(|(_, task)| task.agent == self.agent) {
                     self.sessions.from_executors.push(executor, data);
@@ -108,6 +111,22 @@ impl Session {
                 if is_first || needs_more { self.send_routes().await } else { Ok(()) }
             }
         }
+    }
+
+    async fn on_machine_report(&mut self, report: MachineReport) -> Result<(), ClosedBy> {
+        let level = if report.image_volumes.is_empty() { Level::V0_3 } else { Level::V0_4 };
+        if self.level < level || !report.is_within_limits() {
+            return Ok(());
+        }
+        let view = self.store.snapshot();
+        let statuses: Vec<_> =
+            report.image_volumes.iter().map(|it| (it.name.clone(), view.image_volume_status(it))).collect();
+        self.pending.push_back(PendingReport::Machine(report.into()));
+        if statuses.is_empty() || self.is_suspended || self.is_outdated {
+            return Ok(());
+        }
+        let fence = self.fence(&view)?;
+        self.send(&FromMaster::ImageVolumes { fence, statuses }).await
     }
 
     fn reject_invalid(&self, validation_error: Option<String>) -> Result<(), ClosedBy> {

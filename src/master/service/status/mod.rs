@@ -7,6 +7,7 @@
 mod absent_data;
 mod closed_ports;
 mod error_rates;
+mod image_volumes;
 mod masters;
 mod notices;
 mod removed_agents;
@@ -233,6 +234,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::unused_keys(state, &facts.masters));
     problems.extend(removed_agents::problems(state, &facts.revoked_keys_in_use));
     problems.extend(settings::problems(state, facts));
+    problems.extend(image_volumes::problems(state, &facts.whole_state));
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
     problems.extend(volume_backups::problems(state, now));
     problems
