@@ -352,3 +352,24 @@ fn store_refuses_what_could_run_programs_and_shows_no_secret() {
     assert_eq!(KeepRule::parse("6m, 7d,4w"), Ok(KeepRule::default()));
     assert!(["", "0d", "7", "7d,7d", "1y", "é"].iter().all(|text| KeepRule::parse(text).is_err()));
 }
+
+#[test]
+fn instance_returns_to_the_volume_of_its_image_but_does_not_wait_for_it() {
+    use platformd::domain::image_volume::{ImageVolume, ImageVolumeUsage};
+    use platformd::domain::{MachineReport, TaskState};
+    let queue = || an_app("/shop/queue").label("compose.service", "queue").backoff(Duration::ZERO);
+    let (mut cluster, volume) = running(&[resident(), queue()]);
+    let (app, usage) = (queue().id(), ImageVolumeUsage::Mounted);
+    let image_volumes = vec![ImageVolume { name: "v".into(), app, path: "/data".into(), usage, epoch: None }];
+    let report = MachineReport { image_volumes, ..MachineReport::default() }.into();
+    cluster.record(vec![Command::RecordMachine { agent: volume.agent.clone(), report }]);
+    cluster.report_state(&cluster.counted_instances("/shop/queue")[0], TaskState::Failed);
+    cluster.settle();
+    assert_eq!(hosts(&cluster), ["a1", "a1"], "although a2 is empty");
+    cluster.deploy(&queue().cmd("the next release"));
+    cluster.settle();
+    assert_eq!(hosts(&cluster), ["a1", "a1"]);
+    cluster.record(vec![Command::DrainAgent { agent: volume.agent, deadline: None }]);
+    cluster.settle();
+    assert_eq!(hosts(&cluster), ["a1", "a2"]);
+}

@@ -1,6 +1,7 @@
 //! What follows from the volumes of images that agents report.
 
 use super::{ClusterState, InstanceRow, TaskRow};
+use crate::domain::Sorting as _;
 use crate::domain::image_volume::{ImageVolume, ImageVolumeStatus, ImageVolumeUsage};
 use crate::domain::{AgentId, AppVersion, Goal};
 
@@ -36,6 +37,30 @@ impl ClusterState {
             && self
                 .app_instances(&version.app)
                 .any(|row| self.may_have_image_volume(row) && self.is_outdated(row))
+    }
+
+    /// The agents on which earlier instances of a project's app have left volumes, each with the number of instances that
+    /// could get one. That of a crashed instance comes first, since the others may have older data.
+    pub fn agents_with_spare_image_volumes(&self, version: &AppVersion) -> Vec<(&AgentId, usize)> {
+        let app = &version.app;
+        if version.spec.name_in_project(app).is_none() || version.spec.is_on_every_agent() {
+            return Vec::new();
+        }
+        let mut found = Vec::new();
+        for (agent, _) in self.agents.iter() {
+            let is_own = |it: &&ImageVolume| it.app == *app && it.usage != ImageVolumeUsage::Copied;
+            let own = || self.image_volumes_on(agent).iter().filter(is_own);
+            let Some(first) = own().next() else { continue };
+            let there = || {
+                self.app_instances(app).filter(|row| row.task.as_ref().is_some_and(|it| it.agent == *agent))
+            };
+            let users = there().filter(|row| row.is_live() && row.goal == Goal::Running).count();
+            let spare = own().filter(|it| it.path == first.path).count().saturating_sub(users);
+            let age = (!there().any(InstanceRow::is_pending), own().map(|it| it.usage).min());
+            found.extend((spare > 0).then_some((age, agent, spare)));
+        }
+        found.order();
+        found.into_iter().map(|(_, agent, spare)| (agent, spare)).collect()
     }
 
     /// Whether the task must not start yet, because one that is stopping on its agent has a volume for it.

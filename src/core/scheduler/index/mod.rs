@@ -288,7 +288,7 @@ impl PlacementIndex {
         let mut placements = match (count.min(roles.allowed(id, &size)), only_agent) {
             (0, _) | (_, Some(Err(_))) => Vec::new(),
             (allowed, Some(Ok(agent))) => self.place_on(agent, id, version, &mut demand, allowed),
-            (allowed, None) => self.place(id, version, &mut demand, allowed),
+            (allowed, None) => self.place_near_data(cycle.state, id, version, &mut demand, allowed),
         };
         if demand.has_interchangeable_instances() {
             group_by_agent(&mut placements);
@@ -312,6 +312,35 @@ impl PlacementIndex {
             report.check_at(now);
         }
         false
+    }
+
+    /// As [`Self::place`], but first tries the agents that have data from a `VOLUME` of the app's image. No instance waits for
+    /// such an agent.
+    fn place_near_data(
+        &mut self,
+        state: &ClusterState,
+        id: &AppId,
+        version: SpecVersion,
+        demand: &mut Demand,
+        count: usize,
+    ) -> Vec<Placement> {
+        let preferred =
+            state.current(id).map(|it| state.agents_with_spare_image_volumes(it)).unwrap_or_default();
+        let mut placements = Vec::new();
+        for (agent, spare) in preferred {
+            if !demand.requirements.occupied.contains(agent) {
+                placements.extend(self.place_on(
+                    agent,
+                    id,
+                    version,
+                    demand,
+                    spare.min(count - placements.len()),
+                ));
+                demand.search = None;
+            }
+        }
+        placements.append(&mut self.place(id, version, demand, count - placements.len()));
+        placements
     }
 
     /// Places up to `count` instances, the longest pending first, each on the best agent.
