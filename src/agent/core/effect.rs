@@ -9,6 +9,7 @@ use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use crate::checks::check_target::TaskNetwork;
 use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use platformd_core::domain::image_volume::ImageVolumeStatus;
 use platformd_core::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
     StoredVolume, TaskId, TaskLaunch, UnusedImage, VolumeAction,
@@ -22,6 +23,8 @@ use platformd_core::protocol::{
 pub(crate) enum Input {
     /// The agent started. Its task records are already loaded.
     AgentStarted,
+    /// A leader has confirmed that this agent was removed. Repeats until the agent joins again.
+    AgentRemoved(Fence),
     /// Connected to a master, which expects a registration.
     Connected,
     Disconnected,
@@ -187,6 +190,12 @@ pub(crate) enum Effect {
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),
+    /// Empties the routing table and the catalog, also on disk.
+    ClearRoutes,
+    ExpireImageVolumes {
+        epoch: u64,
+        statuses: Vec<(String, ImageVolumeStatus)>,
+    },
     ApplySettings(platformd_core::protocol::SharedSettings),
     /// Passes changes of the service catalog on to the DNS server.
     UpdateCatalog(CatalogChanges),
