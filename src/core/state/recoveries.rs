@@ -179,6 +179,12 @@ impl ClusterState {
         found
     }
 
+    /// Whether a deployment is about to replace the instance. After a cancelled one, an outdated migration stays, and must
+    /// itself run again.
+    pub(super) fn awaits_upgrade(&self, row: &InstanceRow) -> bool {
+        self.is_outdated(row) && self.app_deployments(&row.app).next().is_some()
+    }
+
     /// The app that must serve or finish before a held one starts.
     pub fn awaited_app(&self, app: &AppId) -> Option<&AppId> {
         let (owner, held) = self.recoveries.held_apps.get(app).zip(self.current(app))?;
@@ -196,8 +202,7 @@ impl ClusterState {
                 return held.is_migration() && !it.is_migration() && it.spec.stays_with_data();
             }
             let counted = || self.app_instances(&it.app).filter(|row| row.is_counted());
-            // An earlier version of a migration has finished on the replaced data.
-            let serves = |row| self.serves(row) && !(it.is_migration() && self.is_outdated(row));
+            let serves = |row| self.serves(row) && !(it.is_migration() && self.awaits_upgrade(row));
             let needs_all = it.is_migration() || it.app == **owner;
             self.recoveries.held_apps.contains(&it.app)
                 || !counted().any(serves)
