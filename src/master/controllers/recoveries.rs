@@ -13,7 +13,7 @@ use crate::service::ClusterService;
 use platformd_core::domain::InstanceId;
 use platformd_core::planner::recoveries::{RecoveryStep, next_step, plan_starts};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobState};
-use platformd_core::state::{Command, Recovery, RecoveryChange};
+use platformd_core::state::{ClusterState, Command, Recovery, RecoveryChange};
 
 /// Work that ends without a change of the state is started again after this time.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -22,6 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
@@ -113,20 +114,37 @@ impl RecoveryRunner {
     }
 
     async fn take_over(self: Arc<Self>, row: Arc<Recovery>, from: InstanceId) {
-        let (id, job) =
-            (format!("{}-take-over", row.volume), VolumeJob::TakeOver { from, to: row.volume.clone() });
+        let (id, job) = (
+            format!("{}-take-over", row.volume),
+            VolumeJob::TakeOver { from: from.clone(), to: row.volume.clone() },
+        );
         let mut result = self.agents.start_job(&row.agent, &id, &job).await;
         if result == Ok(VolumeJobState::Running) {
             result = self.agents.job_state(&row.agent, &id).await;
         }
         // Only the agent knows where the directories are, so its silence is no failure.
         let change = match result {
-            Ok(VolumeJobState::Done(_)) => Some(RecoveryChange::Switch(row.volume.clone())),
+            Ok(VolumeJobState::Done(_)) => {
+                // A deployment may follow an import at once, and must see all directories. No app waits meanwhile.
+                if row.backup.is_none() {
+                    self.service
+                        .wait_for(REPORT_TIMEOUT, |state| {
+                            is_take_over_reported(state, &row, &from).then_some(())
+                        })
+                        .await;
+                }
+                Some(RecoveryChange::Switch(row.volume.clone()))
+            }
             Ok(VolumeJobState::Failed(failure)) => Some(row.fail(failure.message)),
             Ok(VolumeJobState::Running) | Err(_) => None,
         };
         self.finish(change).await;
     }
+}
+
+fn is_take_over_reported(state: &ClusterState, row: &Recovery, from: &InstanceId) -> bool {
+    let Some(replaced) = state.volume_row(&row.agent, from) else { return true };
+    replaced.content.as_ref().is_some_and(|it| it.paths.iter().all(|name| row.directories.contains(name)))
 }
 
 impl Controller for Recoveries {

@@ -396,7 +396,11 @@ impl ClusterService {
         }
     }
 
-    async fn wait_for<T>(&self, limit: Duration, find: impl Fn(&ClusterState) -> Option<T>) -> Option<T> {
+    pub(crate) async fn wait_for<T>(
+        &self,
+        limit: Duration,
+        find: impl Fn(&ClusterState) -> Option<T>,
+    ) -> Option<T> {
         let mut applied = self.store.applied_index();
         let found = async {
             loop {
