@@ -1,17 +1,17 @@
 //! `platformd agents remove`
 
+use std::collections::BTreeMap;
+
 use hyper::Method;
 
 use super::drain::{drain_path, name};
-use super::volumes;
+use super::{app_data, volumes};
 use crate::ExitError;
 use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::output::screen::confirm;
 use crate::output::table::age;
 use crate::output::{now, print, print_note};
 use platformd_core::api_types::agents::Agent;
-use platformd_core::api_types::volumes::VolumeInfo;
-use platformd_core::domain::VolumeStatus;
 
 pub(super) async fn run(
     master: &MasterClient,
@@ -21,7 +21,7 @@ pub(super) async fn run(
 ) -> Result<(), ExitError> {
     for agent in agents {
         let volumes = volumes::all(master).await;
-        if force && announce_data(master, agent, &volumes).await && !is_confirmed {
+        if force && announce_data(master, agent).await? && !is_confirmed {
             master.announce();
             confirm("Give this data up, and let its apps start empty?")?;
         }
@@ -38,14 +38,13 @@ pub(super) async fn run(
 }
 
 /// Names the volumes that apps have on the agent, with their backups. Returns whether there are any.
-async fn announce_data(master: &MasterClient, agent: &str, volumes: &[VolumeInfo]) -> bool {
+async fn announce_data(master: &MasterClient, agent: &str) -> Result<bool, ExitError> {
     // The removal says what is wrong with the name.
-    let Ok(Agent { id, .. }) = get(master, &drain_path(agent)).await else { return false };
-    let is_needed = |it: &&VolumeInfo| {
-        it.agent.as_str() == id && matches!(it.status, VolumeStatus::InUse | VolumeStatus::Stopped)
-    };
-    let needed: Vec<&VolumeInfo> = volumes.iter().filter(is_needed).collect();
-    for volume in &needed {
+    let Ok(Agent { id, .. }) = get(master, &drain_path(agent)).await else { return Ok(false) };
+    let data = app_data::on_agent(master, &id).await?;
+    app_data::announce_move(&data);
+    let needed: BTreeMap<_, _> = data.iter().flat_map(|it| &it.volumes).map(|it| (&it.id, it)).collect();
+    for volume in needed.values() {
         let backup = match volume.backup.as_ref().and_then(|it| it.latest.as_ref()) {
             Some(latest) => format!(
                 "its newest backup {} is {} old, and 'platformd volumes recover {}' restores it",
@@ -57,5 +56,5 @@ async fn announce_data(master: &MasterClient, agent: &str, volumes: &[VolumeInfo
         };
         print_note(&format!("this gives up volume {}; {backup}", volume.describe()));
     }
-    !needed.is_empty()
+    Ok(!needed.is_empty())
 }

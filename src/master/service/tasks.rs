@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, Level, TaskId};
-use platformd_core::state::{ClusterState, Command};
+use platformd_core::state::{ClusterState, Command, RecoveryChange};
 
 /// What happens to the instances of killed tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,9 +46,10 @@ impl ClusterService {
                 let instances: Vec<_> = instances_by_app(&state, &tasks).into_values().flatten().collect();
                 let may_purge = options.caller.access.role == AccessRole::Admin;
                 let purge = purge_command(&state, &instances).filter(|_| may_purge);
+                let loss = loss_command(&state, &instances);
                 let reason = "killed and wiped by request".to_owned();
                 let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
-                self.propose(&options.caller, purge.into_iter().chain([stop]).collect()).await?;
+                self.propose(&options.caller, loss.into_iter().chain(purge).chain([stop]).collect()).await?;
                 Ok(None)
             }
             KillMode::Scale => {
@@ -60,6 +61,14 @@ impl ClusterService {
             }
         }
     }
+}
+
+/// Wiping a volume that is there deletes it on purpose. Wiping one that is not there only ends the wait for it.
+fn loss_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Command> {
+    let volumes = instances.iter().filter_map(|id| state.attached_volume(&id.parse_app()?, id));
+    let absent = volumes.filter(|it| state.absence(&it.agent, &it.instance).is_some());
+    let absent: Vec<_> = absent.map(|it| (it.agent, it.instance)).collect();
+    (state.level() >= Level::V0_4 && !absent.is_empty()).then(|| RecoveryChange::RecordLoss(absent).into())
 }
 
 /// Below [`Level::RECOVERY`] nothing can record the wish, so the volumes stay, and are unclaimed after the upgrade.
