@@ -58,10 +58,10 @@ impl Recoveries {
                 RecoveryStep::Record(change) => changes.push(change),
                 RecoveryStep::Download => self.running.start((volume, Work::Download), runner.download(row)),
                 RecoveryStep::CheckAgent => {
-                    self.running.start((volume, Work::CheckAgent), runner.check_agent(row))
+                    self.running.start((volume, Work::CheckAgent), runner.check_agent(row));
                 }
                 RecoveryStep::TakeOver(from) => {
-                    self.running.start((volume, Work::TakeOver), runner.take_over(row, from))
+                    self.running.start((volume, Work::TakeOver), runner.take_over(row, from));
                 }
             }
         }

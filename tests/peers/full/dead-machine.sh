@@ -21,7 +21,8 @@ is_whole() { has_count 3 agents '"status": "ready"' && has_count 3 members '"isR
 machine_of() { volume "$1" '.hostname[-1:]'; }
 files_of() { echo "$dir/machine-$(machine_of "$1")/lib/platformd/agent/volumes/$(volume "$1" .id)"; }
 deploy() { (cd "$dir/shop" && quietly platformd deploy "$@"); }
-orders() { curl --fail --silent --max-time 60 "$PGHOST:8000/orders" "$@"; }
+orders() { curl --fail --silent --max-time 60 "$PGHOST:8000/orders"; }
+order() { quietly curl --fail --max-time 60 "$PGHOST:8000/orders" --data "$1"; }
 status_says() { local text && text=$(platformd status) && grep -e "$1" <<<"$text"; }
 has_no_database() { local found && found=$(container "$1" /shop/db) && [ -z "$found" ]; }
 # Unlike after a power cut, the old database still runs when the machine returns. That is the harder case.
@@ -50,7 +51,7 @@ echo 'services: {db: {ports: ["5432:5432"]}}' >"$dir/shop/port.yaml"
 deploy compose.yaml port.yaml
 dead=$(machine_of shop) old_files=$(files_of shop)
 export PGHOST=198.51.100.$((dead % 3 + 1))
-quietly orders --data teapot
+order teapot
 start_load 2 30
 start_backups
 cp "$dir/confirmed" "$dir/expected"
@@ -72,7 +73,7 @@ expect "the site is back" "1 teapot" orders
 echo "the site was down for $((SECONDS - lost_at)) s, of which the command took $((SECONDS - asked_at)) s"
 expect "the migration has run on the backup" 0 psql -tAc 'SELECT count(*) FROM coupons'
 check_database "the recovered shop" "$dir/expected"
-quietly orders --data kettle
+order kettle
 expect_match "a repeat changes nothing" "*already recovered*" platformd volumes recover shop --yes
 
 switch_on "$dead"
@@ -97,7 +98,7 @@ WEB_PORT=8001 deploy compose.yaml --name staging
 expect "staging starts with the data" "1 teapot" curl --fail --silent "$PGHOST:8001/orders"
 quietly platformd delete staging --purge --yes
 
-quietly orders --data spoon
+order spoon
 quietly platformd volumes backup shop
 dead=$(machine_of shop)
 switch_off "$dead"

@@ -176,7 +176,7 @@ impl DockerDriver {
             match self.locate(launch, &path)? {
                 Location::OtherMount => own.extend(earlier.take()),
                 Location::Directory(dir) if !dir.is_nested() => {
-                    own.extend(earlier.take_if(|_| !dir.is_empty()))
+                    own.extend(earlier.take_if(|_| !dir.is_empty()));
                 }
                 Location::Directory(dir) if can_move_to(&dir) => {
                     host.binds.get_or_insert_default().push(format!("{}:{path}:rw", dir.path.display()));

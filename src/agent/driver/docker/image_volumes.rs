@@ -160,7 +160,7 @@ impl ImageVolumes {
                 // The engine refuses while any container has the volume.
                 match within(CHANGE_TIMEOUT, docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
                     Ok(()) => {
-                        tracing::info!(name, app = %record.volume.app, "deleted expired volume of an image")
+                        tracing::info!(name, app = %record.volume.app, "deleted expired volume of an image");
                     }
                     Err(error) => tracing::debug!(name, ?error, "failed to delete volume of an image"),
                 }

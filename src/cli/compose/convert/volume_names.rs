@@ -122,5 +122,10 @@ fn is_default_name(name: &str, key: &str, inputs: &Inputs) -> bool {
 }
 
 fn is_mounted(directory: &str, inputs: &Inputs) -> bool {
-    inputs.cluster.apps.values().flat_map(|it| it.project_volumes()).any(|(other, _)| other == directory)
+    inputs
+        .cluster
+        .apps
+        .values()
+        .flat_map(platformd_core::domain::RunSpec::project_volumes)
+        .any(|(other, _)| other == directory)
 }

@@ -1,7 +1,7 @@
 //! Applies the steps of a recovery, and records lost volumes.
 
 use super::{Recorder, project_volumes, tasks, volume_moves, volumes};
-use crate::domain::{AgentId, AppId, InstanceId, TaskId, TaskState, TaskStatus};
+use crate::domain::{AgentId, AppId, AppVersion, InstanceId, TaskId, TaskState, TaskStatus};
 use crate::state::event::InstanceChange;
 use crate::state::{
     ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, Refusal,
@@ -201,7 +201,7 @@ fn end_backoff(state: &mut ClusterState, app: &AppId) {
 }
 
 fn release(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
-    let is_migration = state.current(app).is_some_and(|current| current.is_migration());
+    let is_migration = state.current(app).is_some_and(AppVersion::is_migration);
     if state.recoveries.held_apps.remove(app).is_none() || !is_migration {
         return;
     }
