@@ -269,3 +269,17 @@ fn reads_log_entry_about_recoveries() {
     ];
     check("entry-recoveries.bin", changes.map(Command::from).into());
 }
+
+#[test]
+fn reads_log_entry_about_directories_and_removals() {
+    let directories = [("db".to_owned(), Some("pg17".to_owned())), ("local-data".to_owned(), None)].into();
+    let (deployment, project) = (DeploymentId::new("d1"), AppId::parse("/shop").unwrap());
+    let removal = platformd::state::joins::JoinCommand::RecordRemoval { agent: agent(1), epoch: 1 };
+    check(
+        "entry-directories.bin",
+        vec![
+            Command::RecordDirectories { deployment, project, directories },
+            Command::Join(Box::new(removal)),
+        ],
+    );
+}
