@@ -78,7 +78,8 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
                     let is_earlier =
                         state.current(app).is_some_and(|it| state.keeps_earlier_secret(it, name));
                     info.apps_with_earlier_value.extend(is_earlier.then(|| app.to_string()));
-                    let has_volumes = state.current(app).is_some_and(|it| it.spec.stays_with_data());
+                    // Since its release, this field leaves out the apps of projects. `/v1/app-data` has all kinds.
+                    let has_volumes = state.current(app).is_some_and(|it| it.spec.is_resident());
                     info.apps_with_volumes.extend(has_volumes.then(|| app.to_string()));
                     info.apps.push(app.to_string());
                 }

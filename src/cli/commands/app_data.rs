@@ -27,6 +27,12 @@ async fn get(master: &MasterClient, apps: BTreeSet<&str>) -> Result<Option<Vec<A
     Ok(list.map(|list| list.apps.into_iter().filter(|it| apps.contains(it.app.as_str())).collect()))
 }
 
+/// Those of `apps` that keep data in a volume. Empty if the master cannot say.
+pub(crate) async fn with_volumes(master: &MasterClient, apps: BTreeSet<&str>) -> BTreeSet<String> {
+    let data = get(master, apps).await.ok().flatten().unwrap_or_default();
+    data.iter().filter(|it| it.kind.is_volume()).map(|it| it.app.to_string()).collect()
+}
+
 async fn of_apps(master: &MasterClient, apps: &[(AppId, App)]) -> Result<Vec<AppDataInfo>, ExitError> {
     match get(master, apps.iter().map(|(id, _)| id.as_str()).collect()).await? {
         Some(data) => Ok(data),

@@ -137,8 +137,8 @@ impl ClusterService {
         let projects: Vec<&AppId> = view.projects_with_volume_on(&agent).collect();
         if occupying.len() + projects.len() > 0 && !force {
             return Err(ServiceError::Conflict(format!(
-                "agent '{name}' has {} tasks or persistent volumes; {data_advice}remove it with --force. They then count \
-                 as lost: other agents replace the tasks, and volumes start empty. In the API, that is force=true",
+                "agent '{name}' has {} tasks or persistent volumes; {data_advice}force its removal. With --force, they \
+                 count as lost: other agents replace the tasks, and volumes start empty. In the API, that is force=true",
                 occupying.len() + projects.len()
             )));
         }

@@ -11,7 +11,7 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 
 use super::{decode, parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
-use crate::commands::app_data::announce_restart;
+use crate::commands::app_data::{self, announce_restart};
 use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
 use crate::output::table::join;
@@ -54,12 +54,13 @@ pub(super) async fn set(
     for secret in &mut before {
         secret.apps.retain(|app| !secret.protected_apps.contains(app));
     }
-    let with_volumes: BTreeSet<&String> =
-        before.iter().flat_map(|secret| &secret.apps_with_volumes).collect();
+    let users: BTreeSet<&str> = before.iter().flat_map(|secret| &secret.apps).map(String::as_str).collect();
+    let mut with_volumes = app_data::with_volumes(master, users).await;
+    with_volumes.extend(before.iter().flat_map(|secret| &secret.apps_with_volumes).cloned());
     if !with_volumes.is_empty() && !is_confirmed {
         confirm_despite_pipe(&format!(
             "A new value restarts {}. A database keeps its password in its volume, so change it there first. Go on?",
-            join(with_volumes, ", ")
+            join(&with_volumes, ", ")
         ))?;
     }
     let results = store(master, values).await?;
