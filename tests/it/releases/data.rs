@@ -60,6 +60,13 @@ pub fn check_agent_returns(cluster: &mut RecordedCluster) -> String {
         |cluster: &RecordedCluster, name: &str, path: &str| cluster.get(path)?[name].as_array().cloned();
     let old_tasks = list(cluster, "tasks", "/v2/tasks").unwrap();
     let old_agents = list(cluster, "agents", "/v1/agents").unwrap();
+    // The recordings leave out the volumes of this agent, without which their apps would rightly wait.
+    for volume in list(cluster, "volumes", "/v1/volumes").unwrap() {
+        if volume["hostname"] == "node-a" && volume["status"] == "inUse" {
+            let dir = format!("node-a/volumes/{}/data", volume["id"].as_str().unwrap());
+            std::fs::create_dir_all(cluster.path(&dir)).unwrap();
+        }
+    }
     let address = cluster.start_agent("node-a");
     assert_eq!(
         list(cluster, "agents", "/v1/agents").unwrap().len(),
