@@ -73,14 +73,14 @@ fn note(cluster: &TestCluster, owner: &AppId) -> String {
     awaited_volume_notes(&cluster.state, owner, cluster.now()).join("\n")
 }
 
-fn live_apps(cluster: &TestCluster) -> Vec<&str> {
-    cluster.state.instances.values().filter(|row| row.is_live()).map(|row| row.app.as_str()).collect()
+fn ready_apps(cluster: &TestCluster) -> Vec<&str> {
+    cluster.state.instances.values().filter(|row| row.is_ready()).map(|row| row.app.as_str()).collect()
 }
 
 /// The attempt of the latest task of an app of the shop.
 fn attempt(state: &ClusterState, name: &str) -> u32 {
     let app = AppId::parse(&format!("/shop/{name}")).unwrap();
-    state.app_instances(&app).filter_map(|row| Some(row.task.as_ref()?.attempt)).sum()
+    state.app_instances(&app).filter_map(|row| Some(row.task.as_ref()?.attempt)).max().unwrap_or(0)
 }
 
 /// Neither the migration nor `web` starts again before what it depends on.
@@ -94,7 +94,7 @@ fn shop(db: AppBuilder) -> (TestCluster, PersistentVolume) {
     let migrate =
         an_app("/shop/migrate").after("/shop/db").with(|spec| spec.completion = Some(Completion::Required));
     let (cluster, volume) = running(&[db, migrate, an_app("/shop/web").after("/shop/migrate")]);
-    assert_eq!(live_apps(&cluster), ["/shop/db", "/shop/web"]);
+    assert_eq!(ready_apps(&cluster), ["/shop/db", "/shop/web"]);
     (cluster, volume)
 }
 
@@ -155,7 +155,11 @@ fn recovers_from_a_lost_machine_in_order_and_keeps_its_files() {
         report(&mut cluster, "a2", &[&row.volume]);
         assert_eq!(drive(&mut cluster), None);
         assert_eq!(attempt(&cluster.state, "migrate"), 2);
-        assert_eq!((live_apps(&cluster), hosts(&cluster)), (vec!["/shop/db", "/shop/web"], vec!["a2"; 2]));
+        assert_eq!(
+            (ready_apps(&cluster), attempt(&cluster.state, "web")),
+            (vec!["/shop/db", "/shop/web"], 2)
+        );
+        assert_eq!(cluster.state.volume_status(&AgentId::new("a2"), &row.volume), VolumeStatus::InUse);
         assert!(
             earlier_recovery(&cluster.state, &plan(&cluster, &volume)).is_some(),
             "a repeat restores nothing"
@@ -239,7 +243,7 @@ fn migration_of_a_stopped_project_runs_when_it_starts() {
     report(&mut cluster, "a1", &[&volume.instance, &imported]);
     let row = Recovery::new(&cluster.state, volume.app, volume.agent, imported, Some(volume.instance));
     assert!(accepts(&mut cluster, RecoveryChange::Start(Box::new(row))));
-    assert_eq!((drive(&mut cluster), live_apps(&cluster)), (None, vec!["/shop/web"]));
+    assert_eq!((drive(&mut cluster), ready_apps(&cluster)), (None, vec!["/shop/web"]));
     cluster.deploy(&db());
     drive(&mut cluster);
     assert_eq!(["migrate", "web"].map(|app| attempt(&cluster.state, app)), [2, 1]);
@@ -264,4 +268,15 @@ fn backups_of_a_lost_volume_stay_and_come_before_those_of_the_empty_one() {
     assert_eq!(drive(&mut cluster), None);
     assert_eq!(cluster.counted_instances("/db"), [row.volume]);
     assert!(cluster.state.recoveries.lost.is_empty());
+}
+
+#[test]
+fn lost_volume_that_is_back_comes_before_its_backups() {
+    let (mut cluster, lost) = running(&[member("/shop/db", &["data"])]);
+    let loss = RecoveryChange::RecordLoss(vec![(lost.agent, lost.instance)]);
+    cluster.record(vec![loss.into(), Command::SetProjectVolume { project: lost.app, volume: None }]);
+    let mut request = RecoveryRequest { name: "shop".into(), ..RecoveryRequest::default() };
+    assert!(plan_recovery(&cluster.state, &request).unwrap_err().to_string().contains("is back on"));
+    request.backup = Some("latest".into());
+    assert!(plan_recovery(&cluster.state, &request).is_ok());
 }

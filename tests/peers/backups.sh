@@ -124,7 +124,8 @@ expect "the replaced volume stays" dumped cat "$dir/h1/volumes/$replaced/data/du
 echo wrong >"$(data)/dump"
 echo today >"$(data)/../uploads/photo"
 refuses "has no backup. Choose one of another volume with --backup, such as $dumped" volumes recover counter
-succeeds volumes recover counter --backup latest --only data
+refuses "is available; pass --yes" volumes recover counter --backup latest
+succeeds volumes recover counter --backup latest --only data --yes
 expect "--only keeps the other directory" $'dumped\ntoday' cat "$(data)"/{dump,../uploads/photo}
 vanished=$(dirname "$(data)")
 mv "$vanished" "$dir/vanished"
@@ -146,6 +147,10 @@ expect "and extended attributes" "b'two\\nlines'" \
 succeeds agents drain h1 --move-volumes --wait
 expect "a drain has moved the volume when it ends" h2 volume counter .hostname
 expect "with its files" dumped cat "$(data)/dump"
+tar -C "$dir/plain/data" -czf "$dir/files.tar.gz" .
+succeeds volumes import "$dir/files.tar.gz" --app future --directory files
+expect_match "status does not advise purging an import" "*volume of /future, which uses it once you deploy it*" platformd status
+succeeds volumes purge --yes "$(platformd volumes list future -o json | jq -r '.volumes[].id')"
 stopped=$(writer)
 kill -STOP "$stopped"
 wait_for 60 "the check ends a task that stops outside of a backup" test ! -e "/proc/$stopped"

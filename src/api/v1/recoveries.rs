@@ -70,7 +70,11 @@ pub(super) async fn start(
         return Err(conflict(format!("Cannot recover {owner}: {obstacle}")));
     }
     if query.flag("dryRun", false) {
-        return Ok(Json(RecoveryInfo::of(&state, &row, context.now())));
+        let mut info = RecoveryInfo::of(&state, &row, context.now());
+        if let Some((shown, backup)) = info.backup.as_mut().zip(row.backup.as_ref()) {
+            shown.is_of_lost_volume = state.is_of_lost_volume(backup);
+        }
+        return Ok(Json(info));
     }
     if request.is_replaced_absent.is_some_and(|expected| expected != row.was_absent) {
         return Err(conflict(format!(

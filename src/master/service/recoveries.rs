@@ -10,7 +10,7 @@ use platformd_core::scheduler::{
     check_move_target, choose_move_target, choose_restore_agent, describe_backup,
 };
 use platformd_core::state::{
-    ClusterState, InstanceRow, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase,
+    ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase,
 };
 
 /// Maximum number of volumes that an error names.
@@ -58,13 +58,18 @@ impl BackupSeries {
     pub fn find(state: &ClusterState, name: &str) -> Result<Self, ServiceError> {
         let (owner, named) = find_owner(state, name)?;
         let mut volumes = named.map_or_else(|| state.volumes_to_recover(&owner), |volume| vec![volume]);
+        let kind = if volumes.is_empty() {
+            "volumes, and none is lost or unavailable"
+        } else {
+            "volumes to recover"
+        };
         if volumes.is_empty() {
             volumes.extend(state.current_volumes(&owner).into_iter().map(|it| it.instance));
         }
         if volumes.len() > 1 {
             let names = list_names(volumes.iter());
             return Err(ServiceError::Conflict(format!(
-                "{owner} has several volumes; name one of them instead: {names}"
+                "{owner} has several {kind}; name the one that is to get its backup: {names}"
             )));
         }
         Ok(Self { owner, volume: volumes.pop() })
@@ -126,6 +131,12 @@ pub fn plan_recovery(
             "it has no volume; 'platformd volumes list' shows the apps that have one".to_owned(),
         ));
     }
+    let lost = target.volume.as_ref().and_then(|volume| state.recoveries.lost.get(volume));
+    if let Some(advice) =
+        lost.and_then(|lost| returned_volume_advice(state, lost)).filter(|_| request.backup.is_none())
+    {
+        return Err(refused(format!("{advice}. To take a backup instead, pass --backup latest")));
+    }
     let replaced = replaced_id(state, &target, request.replace.as_deref()).map_err(refused)?;
     let present = replaced.as_ref().and_then(|id| state.attached_volume(owner, id));
     let named = request.agent.as_deref().map(|name| find_agent(state, name)).transpose()?;
@@ -145,6 +156,21 @@ pub fn plan_recovery(
     check_only(state, &row).map_err(refused)?;
     let source = request.from.as_deref().map(|from| BackupSeries::find(state, from)).transpose()?;
     Ok((row, source.unwrap_or(target)))
+}
+
+/// `None` unless a connected agent has the lost volume again.
+pub(super) fn returned_volume_advice(state: &ClusterState, lost: &LostVolume) -> Option<String> {
+    let mut volumes = state.persistent_volumes(Some(&lost.owner)).into_iter();
+    let back = volumes.find(|it| {
+        it.instance == lost.volume
+            && it.status.is_restorable()
+            && state.absence(&it.agent, &it.instance).is_none()
+    })?;
+    let (name, host) = (lost.volume.short(), state.agent_name(&back.agent));
+    Some(format!(
+        "its lost volume {name} is back on {host}, and may be newer than any backup; 'platformd volumes restore {name}' \
+         uses it again"
+    ))
 }
 
 /// The recovery that has already done what `row` would do. A second one would undo the writes since then.

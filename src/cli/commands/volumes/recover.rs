@@ -1,5 +1,6 @@
 //! `platformd volumes recover` and `accept-loss`
 
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use hyper::Method;
@@ -71,10 +72,11 @@ pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<()
         body_of(master, send(master, Method::POST, &path, Some(Json::of(&request))).await?)?;
     print(&describe_plan(&info))?;
     if flags.dry_run {
-        return Ok(());
+        return print("this was a dry run; nothing was changed\n");
     }
     if info.status == RecoveryStatus::Checked {
         if !flags.yes {
+            check_unasked(&info)?;
             master.announce();
             confirm("Restore it?")?;
         }
@@ -95,6 +97,18 @@ pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<()
     }
 }
 
+/// The machine may have come back since `status` gave its advice, and without a terminal nobody reads the plan.
+fn check_unasked(info: &RecoveryInfo) -> Result<(), ExitError> {
+    let is_lost = info.is_replaced_absent || info.backup.as_ref().is_some_and(|it| it.is_of_lost_volume);
+    if info.replaced.is_none() || is_lost || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "nothing was changed, since the volume of {} is available; pass --yes to replace it",
+        info.app
+    )))
+}
+
 fn describe_plan(info: &RecoveryInfo) -> String {
     let RecoveryInfo { app, hostname, backup: Some(backup), .. } = info else { return String::new() };
     let (id, source) = (&backup.id, backup.volume.parse_app().unwrap_or_else(|| app.clone()));
@@ -105,10 +119,10 @@ fn describe_plan(info: &RecoveryInfo) -> String {
         (RecoveryStatus::Checked, Some(old)) => {
             let effect = match info.is_replaced_absent {
                 true => "which is unavailable; changes since the backup are lost",
-                false => "with all changes since the backup; the apps restart after the download",
+                false => "which is available; its data is set back to the backup, and the apps restart",
             };
             format!(
-                "restored on {hostname}, it replaces volume {} of {app} on {}, {effect}",
+                "a copy on {hostname} will replace volume {} of {app} on {}, {effect}",
                 old.id.short(),
                 old.hostname
             )

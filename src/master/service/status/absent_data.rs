@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::service::recoveries::returned_volume_advice;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{AgentId, AppId, Timestamp};
 use platformd_core::scheduler::{awaited_volume_notes, lost_volume_note};
@@ -27,7 +28,12 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     });
     let lost = state.recoveries.lost.values().filter(|row| !state.apps_of_volume(&row.owner).is_empty()).map(
         |row| {
-            let (subject, note) = (Subject::App(row.owner.to_string()), lost_volume_note(state, row, now));
+            let returned =
+                returned_volume_advice(state, row).map(|advice| format!("lacks its data, but {advice}"));
+            let (subject, note) = (
+                Subject::App(row.owner.to_string()),
+                returned.unwrap_or_else(|| lost_volume_note(state, row, now)),
+            );
             Problem {
                 since: Some(row.at.to_string()),
                 ..Problem::new(ProblemCode::VolumeLost, subject, note)

@@ -204,6 +204,18 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
     let mut unclaimed: Vec<_> =
         state.volumes_on(agent).filter(|row| status(row) == VolumeStatus::Unclaimed).collect();
     unclaimed.retain(|row| state.recoveries.running_for(&row.instance).is_none());
+    let project_of = |row: &VolumeRow| {
+        let project = row.instance.parse_app()?;
+        (state.project_volumes.get(&project)?.volume == row.instance).then_some(project)
+    };
+    problems.extend(
+        unclaimed
+            .iter()
+            .filter_map(|row| project_of(row))
+            .take(NAMED_VOLUMES_MAX)
+            .map(|project| format!("has an unclaimed volume of {project}, which uses it once you deploy it")),
+    );
+    unclaimed.retain(|row| project_of(row).is_none());
     let was_given_up = |row: &mut &VolumeRow| {
         let mut switched = state.recoveries.ended.values().filter(|it| it.phase == RecoveryPhase::Switched);
         switched.any(|it| it.was_absent && it.replaced.as_ref() == Some(&row.instance))
