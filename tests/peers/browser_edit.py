@@ -163,6 +163,8 @@ def name_volumes_before_deletion(browser, master, send):
     browser.open(f"{master}/ui/#/agents/{volume['agent']}")
     browser.text("1 of /edit/db. The persistent volumes are on this agent")
     browser.open(f"{master}/ui/#/apps/edit/db?tab=edit")
+    # The preview arrives later and moves the buttons, so a click before it can miss.
+    browser.text("would start now")
     browser.press("Delete app")
     browser.wait(named)
     browser.save("delete-volumes")
