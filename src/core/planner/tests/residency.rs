@@ -116,7 +116,9 @@ fn explains_that_instance_waits_for_its_agent() {
     let id = cluster.counted_instances("/db").remove(0);
     let task = cluster.row(&id).task.clone().unwrap();
     cluster.mark_unreachable(task.agent.as_str());
-    let note = explained(&cluster).notes.remove(0);
+    let mut notes = explained(&cluster).notes;
+    assert!(notes[0].contains("Bring that machine back"), "{notes:?}");
+    let note = notes.remove(1);
     assert!(note.contains(&format!("so the app waits for {}", task.hostname)), "{note}");
 
     cluster.register(task.agent.as_str());
@@ -132,7 +134,8 @@ fn explains_that_instance_waits_for_its_agent() {
         format!("1 agent does not have the instance's persistent volumes, which are on {}", task.hostname);
     assert!(reasons.contains(&elsewhere.as_str()) && reasons.contains(&"1 agent is drained"), "{reasons:?}");
     assert_eq!(explanation.suggestions.len(), 1, "{:?}", explanation.suggestions);
-    assert!(explanation.notes[0].contains("wipe=true"), "{:?}", explanation.notes);
+    assert!(explanation.notes[0].contains("volumes move"), "{:?}", explanation.notes);
+    assert!(explanation.notes[1].contains("wipe=true"), "{:?}", explanation.notes);
 
     let (instances, reason) = (vec![id.clone()], "wiped".to_owned());
     cluster.record(vec![Command::SetGoal { instances, goal: Goal::Decommissioned, reason }]);
