@@ -5,6 +5,4 @@ pub mod load;
 pub mod problems;
 pub mod project;
 
-/// The secrets that `deploy` makes of a project's variables and files lie in this group below the project's own, as in
-/// `/shop/compose/web/env.DB_PASSWORD`. Others, such as `/shop/tls-key`, are the user's.
-pub const SECRETS_GROUP: &str = "compose";
+pub use platformd_core::domain::release::SECRETS_GROUP;

@@ -55,6 +55,7 @@ pub mod quota;
 pub mod readiness_check;
 mod receiver_kind;
 mod registry_login;
+pub mod release;
 pub mod residency;
 pub mod resources;
 pub mod role;

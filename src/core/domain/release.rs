@@ -1,0 +1,99 @@
+//! What belongs to a release besides definitions, and which changes in one are dangerous.
+
+use super::{AppData, AppId, Completion, Millionths, Port, RunSpec, secret_name};
+
+/// The secrets that `deploy` makes of a project's variables and files lie in this group below the project's own, as in
+/// `/shop/compose/web/env.DB_PASSWORD`. Others, such as `/shop/tls-key`, are the user's.
+pub const SECRETS_GROUP: &str = "compose";
+
+/// Where Compose and Swarm mount secrets, as opposed to configuration files.
+const CREDENTIALS_DIRECTORY: &str = "/run/secrets/";
+
+/// A variable or a file that `deploy` has made for one app. It is stored as a secret, but goes back with its version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReleaseValue {
+    pub secret: String,
+    pub revision: u64,
+    /// Whether it may be a password that a database has stored, too.
+    pub is_credential: bool,
+}
+
+impl RunSpec {
+    /// Omits logins to registries, since an earlier one may have expired.
+    pub fn release_values(&self, app: &AppId) -> Vec<ReleaseValue> {
+        let Some((project, service)) = app.as_str().rsplit_once('/') else { return Vec::new() };
+        let folder = format!("{project}/{SECRETS_GROUP}/{service}/");
+        let mut values = Vec::new();
+        for (key, source) in &self.secrets {
+            let secret = secret_name(source);
+            let is_variable = self.env_secrets.values().any(|used| used == key);
+            let mut volumes = self.container.iter().flat_map(|container| &container.volumes);
+            let file = volumes.find(|volume| volume.secret.as_ref() == Some(key));
+            if let Some(&revision) = self.secret_revisions.get(&secret)
+                && secret.starts_with(&folder)
+                && (is_variable || file.is_some())
+            {
+                let is_credential =
+                    file.is_none_or(|file| file.container_path.starts_with(CREDENTIALS_DIRECTORY));
+                values.push(ReleaseValue { secret, revision, is_credential });
+            }
+        }
+        values
+    }
+
+    pub fn is_migration(&self) -> bool {
+        self.completion == Some(Completion::Required)
+    }
+
+    /// Whether it is a service that writes data, and whose versions must not overlap.
+    pub fn is_writing_service(&self) -> bool {
+        self.data().is_some_and(AppData::is_written)
+            && self.upgrade.maximum_over_capacity == Millionths(0)
+            && !self.is_migration()
+    }
+
+    /// The credentials of this version that have another value in `other`.
+    pub fn other_credentials(&self, app: &AppId, other: &Self) -> Vec<ReleaseValue> {
+        let mut values = self.release_values(app);
+        values.retain(|value| {
+            let revision = other.secret_revisions.get(&value.secret);
+            value.is_credential && revision.is_some_and(|revision| *revision != value.revision)
+        });
+        values
+    }
+
+    /// A sentence for each effect of the change to `new` that users rarely intend.
+    pub fn dangers_of_change(&self, app: &AppId, new: &Self) -> Vec<String> {
+        let mut dangers: Vec<String> =
+            self.ports().filter_map(|port| self.lost_protection(app, &port, new)).collect();
+        if self.is_writing_service() {
+            for value in self.release_values(app) {
+                if value.is_credential && new.secret_revisions.get(&value.secret) != Some(&value.revision) {
+                    dangers.push(format!(
+                        "{app} has data, and its secret {} changes; a database keeps its old password until you change it there",
+                        value.secret
+                    ));
+                }
+            }
+        }
+        dangers
+    }
+
+    fn lost_protection(&self, app: &AppId, port: &Port<'_>, new: &Self) -> Option<String> {
+        let before = self.protection(port.index)?;
+        let same_number = new.ports().find(|other| other.declared() == port.declared());
+        let successor = same_number.or_else(|| new.ports().nth(port.index))?;
+        let after = new.protection(successor.index).unwrap_or_default();
+        let loses_password = before.passwords.is_some() && after.passwords.is_none();
+        let loses_list = before.allow_from.is_some() && after.allow_from.is_none();
+        let what = match (loses_password, loses_list) {
+            (true, true) => "password and its allow-list",
+            (true, false) => "password",
+            (false, true) => "allow-list",
+            (false, false) => return None,
+        };
+        let is_open = after.passwords.is_none() && after.allow_from.is_none();
+        let effect = if is_open { ", and is then open to everyone" } else { "" };
+        Some(format!("port {} of {app} loses its {what}{effect}", port.declared()))
+    }
+}
