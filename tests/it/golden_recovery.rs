@@ -283,3 +283,26 @@ fn reads_log_entry_about_directories_and_removals() {
         ],
     );
 }
+
+#[test]
+fn reads_log_entry_about_releases() {
+    use platformd::state::{DeploymentExtra, Release};
+    let [project, web] = ["/shop", "/shop/web"].map(|id| AppId::parse(id).unwrap());
+    let release = Release {
+        deployment: Some(DeploymentId::new("d1")),
+        at: AT,
+        author: Some("ci".into()),
+        commit: Some("9f2c1ab".into()),
+        message: Some("new prices".into()),
+        restores: Some(2),
+        apps: [(web.clone(), SpecVersion(AT))].into(),
+        changed: [web.clone()].into(),
+        created: [web].into(),
+        ..Release::default()
+    };
+    let extras = vec![
+        DeploymentExtra::Release { project, release: Box::new(release) },
+        DeploymentExtra::DeleteSecret { name: "/shop/compose/web/env.KEY".into() },
+    ];
+    check("entry-releases.bin", vec![Command::RecordExtras { deployment: DeploymentId::new("d1"), extras }]);
+}

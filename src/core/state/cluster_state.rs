@@ -113,6 +113,9 @@ pub struct ClusterState {
     /// By project (`RecordDirectories`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(super) project_directories: Table<AppId, ProjectDirectories>,
+    /// By project and number (`RecordExtras`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub(super) releases: Table<(AppId, u32), super::Release>,
     /// By role (`SetQuota`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub quotas: Table<String, Quota>,

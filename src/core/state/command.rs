@@ -337,6 +337,8 @@ pub enum Command {
     ChangeRecovery(Box<super::RecoveryChange>),
     /// Follows the start of `deployment`, and is ignored if that was refused. Proposed by `service`, from [`Level::V0_4`] on.
     RecordDirectories { deployment: DeploymentId, project: AppId, directories: ProjectDirectories },
+    /// As `RecordDirectories`, for releases, jobs, policies and secrets.
+    RecordExtras { deployment: DeploymentId, extras: Vec<super::DeploymentExtra> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -530,6 +532,7 @@ impl Command {
             Self::AttachVolume { .. } => "attach_volume",
             Self::AdoptVolume { .. } => "adopt_volume",
             Self::RecordDirectories { .. } => "record_directories",
+            Self::RecordExtras { .. } => "record_extras",
             Self::SetProjectVolume { .. } => "set_project_volume",
             Self::ChangeBackups(_) => "change_backups",
             Self::MoveVolume(_) => "move_volume",

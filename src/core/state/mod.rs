@@ -37,6 +37,7 @@ mod quotas;
 mod receivers;
 mod recoveries;
 pub mod refusal;
+mod releases;
 mod requests;
 pub mod rows;
 mod scoped;
@@ -80,6 +81,7 @@ pub use quotas::{QuotaExceeded, RoleLimit};
 pub use receivers::{Notified, ProblemKey, Receiver};
 pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};
 pub use refusal::Refusal;
+pub use releases::{DeploymentExtra, RELEASES_MAX, Release, ReleaseOutcome};
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,

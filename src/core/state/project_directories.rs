@@ -45,9 +45,7 @@ impl ClusterState {
         project: &AppId,
         directories: &ProjectDirectories,
     ) {
-        let has_started = self.deployments.contains(deployment)
-            || self.ended_deployments.values().any(|ended| ended.deployment.id == *deployment);
-        if has_started {
+        if self.find_deployment(deployment).is_some() {
             self.project_directories.insert(project.clone(), directories.clone());
             self.forget_unused_directories();
         }

@@ -97,6 +97,9 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
         &new.project_directories,
         |project, row| scope.covers_path(project.as_str()).then(|| Arc::clone(row)),
     );
+    follow(&mut view.releases, &old.releases, &new.releases, |(project, _), row| {
+        scope.covers_path(project.as_str()).then(|| Arc::clone(row))
+    });
     follow(&mut view.secrets, &old.secrets, &new.secrets, |name, row| {
         scope.covers_secret(name).then(|| Arc::clone(row))
     });

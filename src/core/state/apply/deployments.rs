@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{Recorder, is_repeated, project_volumes, secrets};
-use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion, Step};
+use super::{Recorder, is_repeated, project_volumes, releases, secrets};
+use crate::domain::{
+    ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
+};
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
     AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment,
-    Event, Refusal, RequestResult, RequestRow, SecretChange, StartDeployment,
+    Event, GroupChanges, Refusal, RequestResult, RequestRow, SecretChange, StartDeployment,
 };
 
 /// Number of ended deployments that are kept.
@@ -42,6 +45,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     let changes: Vec<AppChangeRecord> =
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
+    releases::forget_deleted(state, &changes);
     if let Some(request) = &start.request {
         let created = changes.iter().any(|change| change.before.is_none());
         let result = RequestResult::Deployment { id: start.id.clone(), version: start.version, created };
@@ -142,6 +146,7 @@ fn end(
         DeploymentOutcome::Failed { reason } => DeploymentChange::Failed { reason: reason.clone() },
     };
     record_deployment(&row, change, record);
+    releases::record_outcome(state, &row, &outcome);
     let replaced_by = replaced_by.map(|next| next.id.clone());
     let ended = EndedDeployment { deployment: (*row).clone(), at: state.now, outcome, replaced_by };
     state.ended_deployments.insert((state.index, id.clone()), ended);
@@ -241,6 +246,7 @@ fn record_change(
     let after = change.content.as_ref().map(|app_version| {
         let config_changed = app_version.last_config_change == version;
         state.kv.store_files(&app_version.spec);
+        releases::follow_restored_values(state, app_version);
         state.versions.insert((app.clone(), version), (**app_version).clone());
         if let Some(images) = &change.images {
             state.images.insert((app.clone(), app_version.last_config_change), images.clone());
@@ -319,9 +325,50 @@ pub(super) fn finish_step(state: &mut ClusterState, id: &DeploymentId, step: u32
     let is_done = usize::try_from(row.steps_done).is_ok_and(|done| done >= row.plan.steps.len());
     record_deployment(row, DeploymentChange::StepFinished(step), record);
     if !is_done {
+        remove_omitted(state, id, record);
         return begin_step(state, id);
     }
     succeed(state, id, record);
+}
+
+/// Removes the apps that the current step stops, if the start of the deployment has left them.
+fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
+    let step = state.deployments.get(id).and_then(|row| row.plan.steps.get(row.steps_done as usize));
+    let stopped = step.iter().flat_map(|step| &step.actions).filter(|action| action.kind == ActionKind::Stop);
+    let removal = |row: &Arc<AppRow>| AppChange {
+        app: row.id.clone(),
+        expected: None,
+        content: None,
+        same_as: None,
+        images: None,
+    };
+    let changes: Vec<AppChange> =
+        stopped.filter_map(|action| state.apps.get(&action.app)).map(removal).collect();
+    if changes.is_empty() || state.level() < Level::V0_4 {
+        return;
+    }
+    state.last_version = SpecVersion(state.now.max(state.last_version.0.plus(Duration::from_millis(1))));
+    let removals = StartDeployment {
+        id: id.clone(),
+        version: state.last_version,
+        plan: Plan::default(),
+        changes,
+        groups: GroupChanges::new(),
+        assigned_ports: Vec::new(),
+        force: false,
+        request: None,
+        is_rollback: false,
+        failed: None,
+        origin: None,
+        secrets: Vec::new(),
+    };
+    let changes: Vec<AppChangeRecord> =
+        removals.changes.iter().map(|change| record_change(state, change, &removals, record)).collect();
+    state.record_group_version(removals.version, changes.clone(), &removals.groups);
+    releases::forget_deleted(state, &changes);
+    if let Some(row) = state.deployments.get_mut(id) {
+        row.changes.extend(changes);
+    }
 }
 
 fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
@@ -383,7 +430,7 @@ pub(super) fn reset_delay(state: &mut ClusterState, app: &AppId, record: &mut Re
 }
 
 /// Deletes versions that are not current, not among the latest [`VERSIONS_KEPT`] of an app, not used by
-/// an instance and not needed to roll back a deployment or a group.
+/// an instance and not needed to roll back a deployment, a group or a release.
 pub(super) fn drop_unused_versions(state: &mut ClusterState) {
     let mut used: BTreeSet<(AppId, SpecVersion)> =
         state.instances.values().map(|row| (row.app.clone(), row.version)).collect();
@@ -393,6 +440,7 @@ pub(super) fn drop_unused_versions(state: &mut ClusterState) {
     // Restoring a group version undoes all later changes, which needs the app versions from before them.
     let changes = state.group_versions.values().skip(1).flat_map(|row| &row.apps);
     used.extend(changes.filter_map(|change| Some((change.app.clone(), change.before?))));
+    used.extend(state.releases.values().flat_map(|release| release.apps.clone()));
     for row in state.apps.values() {
         let kept: Vec<SpecVersion> = state.app_versions(&row.id).map(|(version, _)| version).collect();
         used.extend(kept.into_iter().rev().take(VERSIONS_KEPT).map(|version| (row.id.clone(), version)));

@@ -16,6 +16,7 @@ mod jobs;
 mod owner;
 mod project_volumes;
 mod recoveries;
+mod releases;
 mod rollouts;
 mod secrets;
 mod tasks;
@@ -210,6 +211,9 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::RecordDirectories { deployment, project, directories } => {
             state.record_directories(deployment, project, directories);
+        }
+        Command::RecordExtras { deployment, extras } => {
+            releases::record_extras(state, deployment, extras, record);
         }
         Command::PurgeVolumes { volumes, stop_tasks } => volumes::purge(state, volumes, *stop_tasks, record),
         Command::RenameVolume { agent, volume, to } => volumes::rename(state, agent, volume, to, record),

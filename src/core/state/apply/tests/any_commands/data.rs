@@ -178,6 +178,17 @@ pub(super) fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Opt
             project: app_id("/shop"),
             directories: [("data".to_owned(), Some(name))].into(),
         },
+        23 if b % 4 == 1 => {
+            let deployment = state.deployments.values().next()?.id.clone();
+            let apps = state.apps.values().map(|row| (row.id.clone(), row.version)).collect();
+            let release =
+                crate::state::Release { deployment: Some(deployment.clone()), apps, ..Default::default() };
+            let extra = crate::state::DeploymentExtra::Release {
+                project: app_id("/shop"),
+                release: Box::new(release),
+            };
+            Command::RecordExtras { deployment, extras: vec![extra] }
+        }
         23 => {
             project_database().cmd(&format!("{}", c % 3)).put(state, deployment(&format!("d{}", state.index)))
         }
