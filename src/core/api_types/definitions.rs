@@ -31,6 +31,11 @@ pub struct DeployRequest {
     /// Policies, each with its app in the field `autoscale`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub autoscaling: Vec<Value>,
+    /// For the release, like `message`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -46,6 +51,12 @@ pub struct DeployResponse {
     pub preview: Option<Preview>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extras: Vec<Extra>,
+    /// Effects about which a client asks on a terminal, and warns elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dangers: Vec<String>,
+    /// Those that the deployment has made.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub releases: Vec<super::projects::ReleaseInfo>,
 }
 
 /// A job or an autoscaling policy of the request.
@@ -80,6 +91,9 @@ pub struct Preview {
     pub changes: Vec<PlannedChange>,
     /// Running deployments that the request would have to replace.
     pub locked_by: Vec<String>,
+    /// The release to which a rollback goes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u32>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -91,6 +105,9 @@ pub struct PlannedChange {
     pub replaces_instances: bool,
     /// Empty unless the action is an update.
     pub fields: Vec<FieldChange>,
+    /// The names of the secrets and files that get another value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]

@@ -25,6 +25,7 @@ pub mod members;
 pub mod notifications;
 pub mod outcome;
 pub mod progress;
+pub mod projects;
 pub mod quotas;
 pub mod recoveries;
 pub mod secrets;

@@ -71,6 +71,11 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
         ChangeProgress { app: app.to_string(), deployment, version, cursor, ..ChangeProgress::default() };
     let is_running = facts.status == DeploymentStatus::Running;
     progress.outcome = match facts.app {
+        // A deployment deletes the apps that it omits last, and only if it gets that far.
+        Some(app) if kind == ChangeKind::Deletion && app.version < progress.version => {
+            progress.instances = instances(&app.instances, kind);
+            if is_running { Outcome::Running } else { Outcome::Unknown }
+        }
         _ if kind == ChangeKind::Deletion && is_running => Outcome::Running,
         _ if kind == ChangeKind::Deletion => Outcome::Succeeded,
         _ if facts.status == DeploymentStatus::Failed => {

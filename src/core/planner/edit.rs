@@ -19,6 +19,11 @@ pub enum Edit {
     },
     /// Restores the definition of an earlier version.
     Rollback(SpecVersion),
+    /// A part of the rollback of a release: `version`, with the number of instances and the values that `spec` has.
+    Restore {
+        spec: Box<RunSpec>,
+        version: SpecVersion,
+    },
     /// Like `Put`, but runs the images that version `images_of` ran.
     PutBack {
         spec: Box<RunSpec>,
@@ -54,4 +59,10 @@ pub struct Definitions {
     pub directories: BTreeMap<AppId, crate::domain::ProjectDirectories>,
     /// Set together with the deployment.
     pub secrets: Vec<(String, crate::state::SecretChange)>,
+    /// Those that have the requested value already. They are set only if another change comes between.
+    pub unchanged_secrets: Vec<(String, crate::state::SecretChange)>,
+    /// Jobs and policies that have been checked.
+    pub extras: Vec<crate::state::DeploymentExtra>,
+    pub commit: Option<String>,
+    pub message: Option<String>,
 }

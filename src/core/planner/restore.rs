@@ -48,6 +48,7 @@ pub(super) fn roll_back(
     let changed: BTreeSet<&AppId> = failed.changes.iter().map(|change| &change.app).collect();
     let mut continued: BTreeSet<&AppId> = failed.actions().map(|action| &action.app).collect();
     continued.remove(app);
+    continued.retain(|other| !super::prune::awaits_removal(state, other));
     for (at, step) in (0u32..).zip(&failed.plan.steps) {
         for other in step.upgraded_apps().filter(|other| *other != app) {
             let why = reason_to_keep(state, other, at < failed.steps_done, now);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{SpecSource, images};
-use crate::domain::{AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, Level, RunSpec, SpecChange, SpecVersion};
 use crate::state::ClusterState;
 
 /// Sets the revisions of a submitted definition. A value that a rollback has restored stays until its secret changes again,
@@ -32,6 +32,55 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
         };
         spec.secret_revisions.extend(revision.map(|revision| (name, revision)));
     }
+    if let (SpecSource::PutBack(version), Some(earlier)) = (source, put_back)
+        && state.level() >= Level::V0_4
+    {
+        let keeps_credentials = writer_with_later_credential(state, app, version).is_some();
+        for value in earlier.spec.release_values(app) {
+            if spec.has_secret(&value.secret) && !(value.is_credential && keeps_credentials) {
+                spec.secret_revisions.insert(value.secret, value.revision);
+            }
+        }
+    }
+}
+
+/// A writer in the project of `app` whose password has changed since `version`. Its clients need the new one.
+fn writer_with_later_credential<'a>(
+    state: &'a ClusterState,
+    app: &AppId,
+    version: SpecVersion,
+) -> Option<&'a AppId> {
+    let project = app.project()?;
+    let members = state.apps_in_group(project.as_str()).filter_map(|member| state.current(member));
+    for writer in members.filter(|member| member.spec.is_writing_service()) {
+        let then = state.app_versions(&writer.app).take_while(|(at, _)| *at <= version).last();
+        if let Some((_, then)) = then.or_else(|| state.app_versions(&writer.app).next())
+            && !writer.spec.other_credentials(&writer.app, &then.spec).is_empty()
+        {
+            return Some(&writer.app);
+        }
+    }
+    None
+}
+
+/// Names the values that the rollback of one app to the resolved `spec` does not restore.
+pub fn kept_credentials(
+    state: &ClusterState,
+    app: &AppId,
+    version: SpecVersion,
+    spec: &RunSpec,
+) -> Option<String> {
+    let earlier = state.versions.get(&(app.clone(), version))?;
+    let kept: Vec<String> =
+        spec.other_credentials(app, &earlier.spec).into_iter().map(|value| value.secret).collect();
+    if kept.is_empty() {
+        return None;
+    }
+    let writer = writer_with_later_credential(state, app, version)?;
+    Some(format!(
+        "{app} keeps the current value of {}, since a secret of {writer} has changed",
+        kept.join(", ")
+    ))
 }
 
 /// The earlier version, if going back to it can change nothing but values. A rollback of anything else, such as the image,

@@ -1,0 +1,97 @@
+//! `/v1/projects`, and the rollback of one app.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::domain::AppId;
+
+pub const MESSAGE_BYTES_MAX: usize = 1_000;
+pub const COMMIT_BYTES_MAX: usize = 80;
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProjectInfo {
+    pub id: String,
+    pub apps: Vec<ProjectApp>,
+    /// Those whose ids start with the project's name, or that run like one of its apps.
+    pub jobs: Vec<String>,
+    /// Those that `deploy` has made.
+    pub secrets: Vec<String>,
+    pub volume: Option<String>,
+    /// The latest first.
+    pub releases: Vec<ReleaseInfo>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProjectApp {
+    pub id: AppId,
+    pub service: Option<String>,
+    pub version: String,
+    pub instances: u32,
+    /// Only while it is stopped.
+    pub instances_before_stop: Option<u32>,
+    pub is_writer: bool,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ReleaseInfo {
+    pub project: String,
+    pub number: u32,
+    pub at: String,
+    pub author: Option<String>,
+    pub commit: Option<String>,
+    pub message: Option<String>,
+    pub restores: Option<u32>,
+    pub deployment_id: Option<String>,
+    pub result: ReleaseResult,
+    pub changed: Vec<AppId>,
+    pub versions: BTreeMap<AppId, String>,
+    /// Why it cannot be restored. `None` if it can.
+    pub obstacle: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ReleaseResult {
+    Deploying,
+    Current,
+    /// It has worked until a later release.
+    Superseded,
+    /// By a user.
+    RolledBack,
+    Failed,
+    Cancelled,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct RollbackRequest {
+    pub to: Option<u32>,
+    /// Writers that go back, too.
+    pub include: Vec<String>,
+    /// Needed if a secret of a writer differs.
+    pub secrets: Option<SecretChoice>,
+    pub message: Option<String>,
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SecretChoice {
+    Old,
+    Current,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct AppRollbackRequest {
+    pub version: String,
+    #[serde(default)]
+    pub dry_run: bool,
+}
