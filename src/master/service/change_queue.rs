@@ -46,15 +46,19 @@ pub(super) enum Change {
     Apps(Vec<(AppId, Edit)>),
     Group(GroupEdit),
     Definitions(Definitions),
+    Project(AppId, super::ProjectEdit),
     Undo(Edits),
 }
 
 impl Change {
-    fn secrets(&self) -> &[(String, SecretChange)] {
-        match self {
-            Self::Definitions(definitions) => &definitions.secrets,
-            Self::Apps(_) | Self::Group(_) | Self::Undo(_) => &[],
-        }
+    /// Includes those that another request has changed since this one was compared with the state.
+    fn secrets(&self, state: &ClusterState) -> Vec<(String, SecretChange)> {
+        let Self::Definitions(definitions) = self else { return Vec::new() };
+        let overwritten = definitions.unchanged_secrets.iter().filter(|(name, change)| {
+            let revision = state.secrets.get(name).map(|row| row.revision);
+            matches!(change, SecretChange::Set { same_as, .. } if *same_as != revision)
+        });
+        definitions.secrets.iter().chain(overwritten).cloned().collect()
     }
 
     /// Whether planning it takes about as long as waking another thread.
@@ -226,6 +230,7 @@ fn plan_entry(
         if request.outcome.is_closed() {
             continue; // The client has disconnected.
         }
+        let sets_secrets = !request.change.change.secrets(&state).is_empty();
         let (command, outcome) = match idempotent_result(&state, request.change.options.request.as_ref()) {
             Ok(Some(earlier)) if earlier.index > view.index => {
                 // Repeats a request in this entry, whose index is not known yet.
@@ -245,7 +250,7 @@ fn plan_entry(
             },
         };
         // The revisions of secrets are the index of this entry, to which later requests could not refer.
-        let is_last = command.is_some() && !request.change.change.secrets().is_empty();
+        let is_last = command.is_some() && sets_secrets;
         entry.requests.push(PlannedRequest { request, command, outcome });
         if is_last {
             break;
@@ -275,9 +280,11 @@ fn plan_request(
             super::projects::check_omitted_writers(state, definitions)?;
             Edits::of_definitions(state, definitions)
         }
+        Change::Project(id, edit) => super::project_edits::edits(state, &options.caller, id, edit)?,
         Change::Undo(edits) => edits.clone(),
     };
-    let with_secrets = state.with_secrets(change.secrets());
+    let secrets = change.secrets(state);
+    let with_secrets = state.with_secrets(&secrets);
     let planned = plan(access, &with_secrets, &edits, instances_to_kill, version, service_ports)?;
     super::passwords::check_new_uses(&with_secrets, keyring, &planned.changes)?;
     drop(with_secrets);
@@ -296,17 +303,25 @@ fn plan_request(
         version,
         plan: planned.plan,
         changes: planned.changes,
-        groups: edits.groups,
+        groups: edits.groups.clone(),
         assigned_ports: planned.assigned_ports,
         force: options.force,
         request: options.request.clone(),
-        is_rollback: edits.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_))),
+        is_rollback: edits
+            .apps
+            .iter()
+            .any(|(_, edit)| matches!(edit, Edit::Rollback(_) | Edit::Restore { .. })),
         failed: None,
         origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
-        secrets: change.secrets().to_vec(),
+        secrets,
     };
     check_size(&start)?;
+    let mut extras = super::releases::plan(state, &options.caller, &edits, &start);
+    extras.extend(edits.extras);
     let mut commands = vec![Command::StartDeployment(Box::new(start))];
+    if !extras.is_empty() {
+        commands.push(Command::RecordExtras { deployment: deployment.clone(), extras });
+    }
     if let Change::Definitions(definitions) = change {
         commands.extend(super::projects::record_directories(definitions, deployment));
     }

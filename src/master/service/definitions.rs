@@ -40,6 +40,8 @@ fn authorize(definitions: &Definitions, caller: &Caller) -> Result<(), ServiceEr
 pub struct Preview {
     pub apps: Vec<AppPreview>,
     pub groups: GroupChanges,
+    /// The release to which it rolls back.
+    pub restores: Option<u32>,
     /// Running deployments that it could only replace by force.
     pub locked_by: Vec<DeploymentId>,
     /// See [`StartedDeployment::warnings`].
@@ -84,8 +86,16 @@ impl ClusterService {
         super::projects::check_directories(state, definitions)?;
         super::projects::check_omitted_writers(state, definitions)?;
         let state = &*state.with_secrets(&definitions.secrets);
+        self.preview_edits(caller, state, Edits::of_definitions(state, definitions))
+    }
+
+    pub(super) fn preview_edits(
+        &self,
+        caller: &Caller,
+        state: &ClusterState,
+        edits: Edits,
+    ) -> Result<Preview, ServiceError> {
         let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
-        let edits = Edits::of_definitions(state, definitions);
         let planned =
             plan(&caller.access, state, &edits, &InstancesToKill::new(), version, self.service_ports())?;
         super::passwords::check_new_uses(state, &self.keyring, &planned.changes)?;
@@ -100,8 +110,14 @@ impl ClusterService {
             spec: change.content.map(|version| version.spec),
             app: change.app,
         };
+        let removed = planned.removed_last.into_iter().map(|app| AppPreview {
+            app,
+            spec: None,
+            replaces_instances: false,
+        });
         Ok(Preview {
-            apps: planned.changes.into_iter().map(preview).collect(),
+            apps: planned.changes.into_iter().map(preview).chain(removed).collect(),
+            restores: edits.release.and_then(|release| release.about.restores),
             groups: edits.groups,
             warnings: planned.warnings,
             locked_by: locks.map(|row| row.id.clone()).collect(),

@@ -109,6 +109,8 @@ pub(super) struct Planned {
     /// See [`StartedDeployment::app`].
     pub(super) requested: Option<AppVersion>,
     pub(super) warnings: Vec<(AppId, String)>,
+    /// Apps that the last steps delete. They are not in `changes`.
+    pub(super) removed_last: BTreeSet<AppId>,
 }
 
 /// The new definition and its source, or `None` to remove the app.
@@ -133,7 +135,8 @@ pub(super) fn plan(
         assigned_ports: Vec::new(),
         created: false,
         requested: None,
-        warnings: Vec::new(),
+        warnings: edits.notes.clone(),
+        removed_last: BTreeSet::new(),
     };
     let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
     let mut released: Vec<AppId> = Vec::new();
@@ -152,8 +155,13 @@ pub(super) fn plan(
         definition_check.check(app, &spec)?;
         // Before anything compares the definition with the current one.
         service_ports::keep(state, app, &mut spec, service_ports);
-        if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_)) {
+        if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restore { .. }) {
             planner::resolve_secrets(state, app, source, &mut spec);
+            if let SpecSource::PutBack(earlier) = source
+                && let Some(note) = planner::kept_credentials(state, app, earlier, &spec)
+            {
+                planned.warnings.push((app.clone(), note));
+            }
         }
         let warnings = requested_spec(edit).map(|_| super::missing_secrets(state, &spec)).unwrap_or_default();
         let warnings = warnings.into_iter().chain(super::volumes::unclaimed_warning(state, app, &spec));
@@ -242,6 +250,9 @@ pub(super) fn plan(
         let apps = access.scope.is_none().then(|| Violation::new("/", error.to_string()));
         ServiceError::Violations([marathon_error].into_iter().chain(apps).collect())
     })?;
+    if edits.release.is_some() {
+        planned.removed_last = planner::postpone_removals(state, &mut planned.plan, &mut planned.changes);
+    }
     for action in planned.plan.steps.iter_mut().flat_map(|step| &mut step.actions) {
         if let Some(ids) = instances_to_kill.get(&action.app) {
             action.tasks_to_kill = ids.clone();
@@ -281,7 +292,12 @@ pub(super) fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
         | Edit::PutBack { spec, .. }
         | Edit::Redefine { spec, .. }
         | Edit::Update { spec, .. } => Some(spec),
-        Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => None,
+        Edit::Rollback(_)
+        | Edit::Restore { .. }
+        | Edit::Scale(_)
+        | Edit::ScaleDown(_)
+        | Edit::Restart
+        | Edit::Remove => None,
     }
 }
 
@@ -398,6 +414,7 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
         | Edit::Put(spec)
         | Edit::PutBack { spec, .. }
         | Edit::Redefine { spec, .. }
+        | Edit::Restore { spec, .. }
         | Edit::Update { spec, .. }
             if is_other_kind(spec) =>
         {
@@ -413,6 +430,12 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
         }
         Edit::Rollback(version) => {
             Ok(Some((earlier(*version)?.spec.clone(), SpecSource::Restored(*version))))
+        }
+        Edit::Restore { spec, version } => {
+            // Instances of that version can stay only if they have the same values.
+            let is_same = spec.diff(&earlier(*version)?.spec) != SpecChange::Replace;
+            let source = if is_same { SpecSource::Restored(*version) } else { SpecSource::PutBack(*version) };
+            Ok(Some(((**spec).clone(), source)))
         }
         Edit::PutBack { spec, images_of } => {
             existing().and(earlier(*images_of))?;

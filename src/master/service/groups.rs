@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::{InstancesToKill, plan};
+use super::releases::ReleaseRequest;
 use super::{Caller, ClusterService, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
 use platformd_base::env;
 use platformd_core::domain::group::{enclosing_groups, parent_group};
@@ -12,7 +13,7 @@ use platformd_core::domain::{
     Timestamp, Violation,
 };
 use platformd_core::planner::next_version;
-use platformd_core::state::{ClusterState, GroupChanges};
+use platformd_core::state::{ClusterState, DeploymentExtra, GroupChanges};
 
 /// A change of a group and everything in it.
 #[derive(Clone, Debug)]
@@ -100,6 +101,10 @@ pub(super) struct Edits {
     pub(super) include_app_in_errors: bool,
     /// See [`Definitions::paths`].
     pub(super) paths: BTreeMap<AppId, String>,
+    /// For the client, each with the app or project that it is about.
+    pub(super) notes: Vec<(AppId, String)>,
+    pub(super) release: Option<ReleaseRequest>,
+    pub(super) extras: Vec<DeploymentExtra>,
 }
 
 impl Edits {
@@ -133,7 +138,12 @@ impl Edits {
         let mut edits = Self::of_apps(state, definitions.apps.clone());
         edits.apps.extend(editor.apps);
         edits.groups.extend(editor.groups);
-        Self { paths: definitions.paths.clone(), ..edits }
+        Self {
+            paths: definitions.paths.clone(),
+            release: Some(ReleaseRequest::of(definitions)),
+            extras: definitions.extras.clone(),
+            ..edits
+        }
     }
 
     pub(super) fn of_group(state: &ClusterState, edit: &GroupEdit) -> Result<Self, ServiceError> {
@@ -188,7 +198,7 @@ impl Edits {
             apps: editor.apps.into_iter().collect(),
             groups: editor.groups,
             include_app_in_errors: true,
-            paths: BTreeMap::new(),
+            ..Self::default()
         })
     }
 }

@@ -99,7 +99,7 @@ impl ClusterService {
         self.change_job(caller, id, update).await
     }
 
-    /// Refuses what [`Self::create_job`] or [`Self::update_job`] would refuse, and changes nothing.
+    /// Refuses what [`Self::create_job`] or [`Self::update_job`] would refuse, and returns what they would record.
     ///
     /// # Errors
     /// [`JobError::Dependencies`], and denials.
@@ -109,10 +109,10 @@ impl ClusterService {
         id: &JobId,
         content: JobContent,
         planned: &Planned<'_>,
-    ) -> Result<(), JobError> {
+    ) -> Result<JobContent, JobError> {
         let state = self.store.snapshot();
         authorization::job(&caller.access, &state, id)?;
-        check_job(caller, &state, id, content, planned).map(drop)
+        check_job(caller, &state, id, content, planned)
     }
 
     /// Adds a schedule to a job, or replaces or removes it.

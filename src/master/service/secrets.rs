@@ -133,20 +133,19 @@ impl ClusterService {
         }
         for (name, (_, value)) in names.into_iter().zip(secrets) {
             let mut users = definitions.apps.iter().filter_map(|(app, _)| state.current(app));
-            let change = match self.secret_change(&state, &name, value)? {
-                // After a rollback, the same request tries the value again.
-                None if users
-                    .any(|it| it.spec.has_secret(&name) && state.keeps_earlier_secret(it, &name)) =>
-                {
-                    let same_as = state.secrets.get(&name).map(|row| row.revision);
-                    Some(SecretChange::Set {
-                        value: self.keyring.seal_secret(&state, &name, value)?,
-                        same_as,
-                    })
-                }
-                change => change,
-            };
-            definitions.secrets.extend(change.map(|change| (name, change)));
+            if let Some(change) = self.secret_change(&state, &name, value)? {
+                definitions.secrets.push((name, change));
+                continue;
+            }
+            let same_as = state.secrets.get(&name).map(|row| row.revision);
+            let change =
+                SecretChange::Set { value: self.keyring.seal_secret(&state, &name, value)?, same_as };
+            // After a rollback, the same request tries the value again.
+            if users.any(|it| it.spec.has_secret(&name) && state.keeps_earlier_secret(it, &name)) {
+                definitions.secrets.push((name, change));
+            } else {
+                definitions.unchanged_secrets.push((name, change));
+            }
         }
         Ok(())
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::ProblemWatch;
 use platformd_core::api_types::notifications::{AllowedMentions, Change, ChangeKind, Notification};
 use platformd_core::api_types::status::ProblemCode;
-use platformd_core::domain::{ActionKind, TaskState};
+use platformd_core::domain::{ActionKind, AppId, TaskState};
 use platformd_core::state::{
-    ClusterState, DeploymentOutcome, EndedDeployment, Notified, ProblemKey, Receiver,
+    ClusterState, DeploymentOutcome, EndedDeployment, Notified, ProblemKey, Receiver, Release,
 };
 
 /// Discord refuses more than 2000 characters.
@@ -83,11 +83,27 @@ fn describe(state: &ClusterState, ended: &EndedDeployment) -> Option<Change> {
             ("succeeded", format!("deployed{}", remark.unwrap_or_default()))
         }
     };
+    let message = match state.releases_of_deployment(deployment).first() {
+        Some((project, release)) => name_release(project, release) + ": " + &message,
+        None => message,
+    };
     let mut apps: Vec<String> =
         deployment.changes.iter().take(APPS_NAMED_MAX).map(|it| it.app.to_string()).collect();
     let more = deployment.changes.len().saturating_sub(APPS_NAMED_MAX);
     apps.extend((more > 0).then(|| format!("and {more} more")));
     Some(Change { kind: ChangeKind::Deployment, code: code.to_owned(), subject: apps.join(", "), message })
+}
+
+/// Such as `release 14 of /shop (by ci, commit 9f2c1ab)`.
+fn name_release(project: &AppId, release: &Release) -> String {
+    let details = [
+        release.restores.map(|number| format!("restores release {number}")),
+        release.author.as_ref().map(|author| format!("by {author}")),
+        release.commit.as_ref().map(|commit| format!("commit {commit}")),
+    ];
+    let details: Vec<String> = details.into_iter().flatten().collect();
+    let name = format!("release {} of {project}", release.number);
+    if details.is_empty() { name } else { format!("{name} ({})", details.join(", ")) }
 }
 
 fn notification(state: &ClusterState, changes: Vec<Change>) -> Notification {
