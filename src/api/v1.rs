@@ -28,6 +28,7 @@ pub(super) mod join;
 pub(super) mod logs;
 pub(super) mod member_changes;
 mod progress;
+mod projects;
 mod prometheus;
 mod quotas;
 pub(super) mod rebalance;
@@ -84,10 +85,10 @@ async fn read_for_optional_app(context: &Context, query: &Query) -> Result<(View
     Ok((view, app))
 }
 
-/// `GET /v1/index`: log index of a state that includes every acknowledged write.
+/// `GET /v1/index`: log index of a state that includes every acknowledged write, and the cluster's level.
 pub(super) async fn index(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    let index = context.read(query.is_stale()).await?.index;
-    Ok(change_response(StatusCode::OK, &json!({ "index": index }), index))
+    let view = context.read(query.is_stale()).await?;
+    Ok(change_response(StatusCode::OK, &json!({ "index": view.index, "level": view.level() }), view.index))
 }
 
 /// `GET /v1/offers`: free resources of agents that get new tasks, and why other reachable agents get none.

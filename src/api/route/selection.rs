@@ -55,10 +55,11 @@ pub(crate) fn find(routes: &[&'static Route], method: &Method, path: &str) -> Op
     routes.iter().copied().find(|route| route.path == path && route.accepts(method))
 }
 
-/// Selects among routes of the form `PREFIX{app}SUFFIX`. The id is not normalized.
+/// Selects among routes of the form `PREFIX{app}SUFFIX` or `PREFIX{group}SUFFIX`. The id is not normalized.
 pub(crate) fn by_suffix(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
     let select = |route: &&'static Route| {
-        let (prefix, suffix) = route.path.split_once("{app}").filter(|_| route.accepts(method))?;
+        let parts = route.path.split_once("{app}").or_else(|| route.path.split_once("{group}"));
+        let (prefix, suffix) = parts.filter(|_| route.accepts(method))?;
         let rest = path_after(uri, prefix);
         let rest = if route.rules.accepts_trailing_slash { rest.trim_end_matches('/') } else { &rest };
         Some((*route, Resource { id: rest.strip_suffix(suffix)?.to_owned(), item: String::new() }))

@@ -1,4 +1,4 @@
-//! The jobs and autoscaling policies in `POST /v1/definitions`. All are checked before the deployment starts, and are set after it.
+//! The jobs and autoscaling policies in `POST /v1/definitions`. All are checked first, and are recorded with the deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use platformd_core::api_types::definitions::{Extra, ExtraKind, Warning};
 use platformd_core::domain::{
     AppId, AutoscalePolicy, JobDefinition, JobId, RunSpec, Schedule, Timestamp, Violation,
 };
-use platformd_core::state::ClusterState;
+use platformd_core::state::{ClusterState, DeploymentExtra};
 use platformd_master::service::{Caller, JobError, NewSchedules, Planned, Preview, ServiceError};
 
 /// Of jobs, and of policies.
@@ -28,6 +28,8 @@ pub(super) struct Extras {
     /// Each with its place in the request, and after its dependencies.
     jobs: Vec<(String, DecodedJob)>,
     policies: Vec<(String, AppId, AutoscalePolicy)>,
+    /// What [`Self::check`] has found to change.
+    pub(super) changes: Vec<DeploymentExtra>,
 }
 
 #[derive(Deserialize)]
@@ -116,7 +118,7 @@ impl Extras {
 
     /// Returns what would change. `preview` is that of the apps in the same request.
     pub(super) fn check(
-        &self,
+        &mut self,
         context: &Context,
         caller: &Caller,
         state: &ClusterState,
@@ -127,15 +129,22 @@ impl Extras {
             preview.iter().flat_map(|it| &it.apps).map(|it| (&it.app, it.spec.as_ref())).collect();
         let planned = Planned { apps, jobs: self.jobs.iter().map(|(_, job)| &job.id).collect() };
         let (mut extras, mut violations, now) = (Vec::new(), Vec::new(), context.now());
-        let mut add = |kind: ExtraKind, id: &str, before: Option<Value>, after: Value| {
-            let change = (before.as_ref() != Some(&after)).then(|| change(id, before, Some(after)));
-            extras.push(Extra { kind, id: id.to_owned(), change });
-        };
+        let mut add =
+            |kind: ExtraKind, id: &str, before: Option<Value>, after: Value, extra: DeploymentExtra| {
+                let change = (before.as_ref() != Some(&after)).then(|| change(id, before, Some(after)));
+                if change.is_some() {
+                    self.changes.push(extra);
+                }
+                extras.push(Extra { kind, id: id.to_owned(), change });
+            };
         for (path, DecodedJob { id, content, .. }) in &self.jobs {
-            if let Err(error) = context.service.check_job(caller, id, content.clone(), &planned) {
-                violations.push(Violation::new(path, error.to_string()));
-                continue;
-            }
+            let checked = match context.service.check_job(caller, id, content.clone(), &planned) {
+                Ok(checked) => checked,
+                Err(error) => {
+                    violations.push(Violation::new(path, error.to_string()));
+                    continue;
+                }
+            };
             let before = state
                 .jobs
                 .get(id)
@@ -145,6 +154,7 @@ impl Extras {
                 id.as_str(),
                 before,
                 job_json(&content.definition, content.schedules.iter(), now),
+                DeploymentExtra::Job { job: id.clone(), content: checked },
             );
         }
         for (path, app, policy) in &self.policies {
@@ -157,12 +167,19 @@ impl Extras {
             let spec = planned.app(state, app).filter(|_| before.is_none());
             let warning = spec.and_then(|spec| spec.data()?.scaling_warning(spec.instances, policy.max));
             warnings.extend(warning.map(|message| Warning { path: path.clone(), message }));
-            add(ExtraKind::Autoscaling, app.as_str(), before, json!(Policy::from(*policy)));
+            add(
+                ExtraKind::Autoscaling,
+                app.as_str(),
+                before,
+                json!(Policy::from(*policy)),
+                DeploymentExtra::Autoscaling { app: app.clone(), policy: *policy },
+            );
         }
         if violations.is_empty() { Ok(extras) } else { Err(violations) }
     }
 
-    /// Sets those that `checked` lists as changed. Fails only if the cluster has changed since, or has no leader.
+    /// Without a deployment, or below level 7: sets those that `checked` lists as changed, one by one.
+    /// Fails only if the cluster has changed since, or has no leader.
     pub(super) async fn apply(
         self,
         context: &Context,

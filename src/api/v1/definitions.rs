@@ -18,17 +18,17 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::extract::decoding::decode_json;
 use crate::server::write_request::{WriteRequest, deployment_response};
-use crate::wire::changes::changes_of;
+use crate::wire::changes::{describe_preview, describe_start};
 use crate::wire::decode::AppError;
 use crate::wire::definitions::{Decoder, minimal_json, with_warnings};
 use crate::wire::limits::check_listed;
 use platformd_base::env::blocking;
 use platformd_base::store::View;
 use platformd_core::api_types::definitions::{
-    DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, Warning,
+    DefinitionList, DeployRequest, DeployResponse, Preview, VersionList, Warning,
 };
-use platformd_core::domain::{AppId, DeploymentId};
-use platformd_core::state::ClusterState;
+use platformd_core::api_types::projects::{COMMIT_BYTES_MAX, MESSAGE_BYTES_MAX};
+use platformd_core::domain::{AppId, Level};
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{Caller, Definitions, ServiceError, version_outcomes};
 
@@ -38,7 +38,7 @@ const SECRETS_MAX: usize = 256;
 /// Maximum number of warnings about missing secrets in one response.
 const APP_WARNINGS_MAX: usize = 100;
 
-/// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment, and then jobs and policies.
+/// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment, with jobs and policies.
 pub(crate) async fn deploy(
     State(context): State<Context>,
     request: WriteRequest,
@@ -50,16 +50,23 @@ pub(crate) async fn deploy(
             .map_err(AppError::from)?;
         let secrets = decode_secrets(body.as_object_mut().and_then(|body| body.remove("secrets")))?;
         let body: DeployRequest = serde_json::from_value(body).map_err(invalid)?;
+        check_length("commit", body.commit.as_deref(), COMMIT_BYTES_MAX)?;
+        check_length("message", body.message.as_deref(), MESSAGE_BYTES_MAX)?;
         let (definitions, mut warnings) = Decoder::of(&body.definitions).finish();
         let extras = Extras::decode(&own_context, &caller, (body.jobs, &body.autoscaling), &mut warnings);
         let extras = extras.map_err(|violations| not_valid(&AppError::NotValid(violations), &warnings))?;
         let definitions = (extras.is_empty() || !body.definitions.is_empty()).then_some(definitions);
         let definitions = definitions.transpose().map_err(|error| not_valid(&error, &warnings))?;
-        let definitions =
-            definitions.map(|it| Definitions { keep: body.keep, directories: body.directories, ..it });
+        let definitions = definitions.map(|it| Definitions {
+            keep: body.keep,
+            directories: body.directories,
+            commit: body.commit,
+            message: body.message,
+            ..it
+        });
         Ok((definitions, extras, warnings, secrets, (body.dry_run, body.prune)))
     };
-    let (mut definitions, extras, warnings, secrets, (is_dry_run, prune)) =
+    let (mut definitions, mut extras, warnings, secrets, (is_dry_run, prune)) =
         decode_json(request.json_bytes()?, decode).await?;
     if prune && definitions.as_ref().is_none_or(|it| it.groups.is_empty()) {
         return Err(invalid("only groups can be pruned, and none is defined; give the group its \"id\""));
@@ -74,7 +81,7 @@ pub(crate) async fn deploy(
     }
     let apps = definitions.iter().flat_map(|it| &it.apps).map(|(id, _)| id.clone()).collect();
     let mut response = DeployResponse { apps, warnings, ..DeployResponse::default() };
-    let (definitions, extras, mut response) = if is_dry_run || !extras.is_empty() {
+    let (definitions, mut extras, mut response) = if is_dry_run || !extras.is_empty() {
         let (view, context) = (context.read(/* stale */ false).await?, Arc::clone(&context));
         // A preview tells the audit log that nothing has changed.
         let notes = if is_dry_run { Arc::clone(&request.caller.notes) } else { Arc::default() };
@@ -84,7 +91,7 @@ pub(crate) async fn deploy(
                 &context,
                 &caller,
                 &view,
-                (definitions.as_ref(), &extras),
+                (definitions.as_ref(), &mut extras),
                 &mut response,
                 is_dry_run,
             )?;
@@ -97,19 +104,18 @@ pub(crate) async fn deploy(
     if is_dry_run {
         return Ok(Json(response).into_response());
     }
-    let Some(definitions) = definitions else {
+    let Some(mut definitions) = definitions else {
         extras.apply(&context, &request.caller, &response.extras).await?;
         return Ok(Json(response).into_response());
     };
+    if context.store().snapshot().level() >= Level::V0_4 {
+        definitions.extras = std::mem::take(&mut extras).changes;
+    }
     let (paths, caller) = (definitions.paths.clone(), request.caller.clone());
     let result = context.service.define(definitions, request.options(false)).await;
     let deployment = result.map_err(|error| refused(error, &response.warnings))?;
     add_warnings(&mut response.warnings, &deployment.warnings, &paths);
-    response.started = Some(Started {
-        deployment_id: deployment.deployment.to_string(),
-        version: deployment.version.to_string(),
-        deleted: deleted_by(&context.store().snapshot(), &deployment.deployment),
-    });
+    describe_start(&context.store().snapshot(), &deployment, &mut response);
     extras.apply(&context, &caller, &response.extras).await?;
     Ok(deployment_response(StatusCode::OK, &json!(response), &deployment))
 }
@@ -119,7 +125,7 @@ fn add_preview(
     context: &Context,
     caller: &Caller,
     view: &View,
-    (definitions, extras): (Option<&Definitions>, &Extras),
+    (definitions, extras): (Option<&Definitions>, &mut Extras),
     response: &mut DeployResponse,
     is_dry_run: bool,
 ) -> Result<(), ApiError> {
@@ -130,12 +136,11 @@ fn add_preview(
     response.extras =
         checked.map_err(|violations| not_valid(&AppError::NotValid(violations), &response.warnings))?;
     if is_dry_run {
-        let described = preview.zip(definitions).map(|(preview, definitions)| {
+        response.preview = Some(Preview::default());
+        if let (Some(preview), Some(definitions)) = (preview, definitions) {
             add_warnings(&mut response.warnings, &preview.warnings, &definitions.paths);
-            let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
-            Preview { changes: changes_of(view, &preview), locked_by }
-        });
-        response.preview = Some(described.unwrap_or_default());
+            describe_preview(view, &preview, response);
+        }
     }
     Ok(())
 }
@@ -160,11 +165,13 @@ fn add_warnings(warnings: &mut Vec<Warning>, of_apps: &[(AppId, String)], paths:
     }));
 }
 
-fn deleted_by(state: &ClusterState, id: &DeploymentId) -> Vec<AppId> {
-    let ended = state.ended_deployments.values().map(|ended| &ended.deployment);
-    let row = state.deployments.values().map(|row| &**row).chain(ended).find(|row| row.id == *id);
-    let changes = row.into_iter().flat_map(|row| &row.changes);
-    changes.filter(|change| change.after.is_none()).map(|change| change.app.clone()).collect()
+pub(super) fn check_length(field: &str, text: Option<&str>, bytes_max: usize) -> Result<(), ApiError> {
+    match text.map_or(0, str::len) {
+        bytes if bytes > bytes_max => {
+            Err(invalid(format!("'{field}' has {bytes} bytes; use at most {bytes_max}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn not_valid(error: &AppError, warnings: &[Warning]) -> ApiError {

@@ -9,8 +9,8 @@ use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
 use crate::v1::{
-    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, recoveries, secrets,
-    settings, volume_backups, volume_moves, volumes,
+    apps, authority, certificates, frameworks, join, progress, projects, prometheus, quotas, recoveries,
+    secrets, settings, volume_backups, volume_moves, volumes,
 };
 use platformd_core::api_types::volumes::TAR;
 
@@ -18,6 +18,7 @@ const LOG_QUERY: &str = "follow tail since previous timestamps";
 
 const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix },
+    Wildcard { prefix: "/v1/projects/", patterns: &["/v1/projects/{*rest}"], select: by_suffix },
     secrets::WILDCARD,
 ];
 
@@ -82,6 +83,11 @@ pub(crate) fn all() -> Vec<Route> {
         )
         .scoped(Handler)
         .ok("AutoscaledApps"),
+        route("POST /v1/apps/{app}/rollback", Deploy, projects::roll_back_app, "Restore a version of an app")
+            .scoped(Handler)
+            .query("force")
+            .body("AppRollbackRequest")
+            .ok("DeployResponse"),
         route("GET /v1/autoscaling", View, super::autoscaling::list, "List autoscaled apps")
             .scoped(Filtered)
             .query("app")
@@ -276,6 +282,27 @@ pub(crate) fn all() -> Vec<Route> {
             .body("ProgressRequest")
             .ok("Progress")
             .read_only(),
+        route("GET /v1/projects/{group}", View, projects::show, "Show a project with its releases")
+            .scoped(Path)
+            .query("stale")
+            .ok("Project"),
+        route("DELETE /v1/projects/{group}", Deploy, projects::delete, "Delete a project")
+            .scoped(Handler)
+            .query("force")
+            .ok("DeployResponse"),
+        route("POST /v1/projects/{group}/rollback", Deploy, projects::roll_back, "Restore a release")
+            .scoped(Handler)
+            .query("force")
+            .body("RollbackRequest")
+            .ok("DeployResponse"),
+        route("POST /v1/projects/{group}/start", Deploy, projects::start, "Start a stopped project")
+            .scoped(Handler)
+            .query("force")
+            .ok("DeployResponse"),
+        route("POST /v1/projects/{group}/stop", Deploy, projects::stop, "Stop a project")
+            .scoped(Handler)
+            .query("force")
+            .ok("DeployResponse"),
         route("GET /v1/prometheus/targets", View, prometheus::targets, "List what Prometheus can scrape")
             .scoped(Filtered)
             .parameter("kind", STRING, "Only targets of this kind: master, agent or app")

@@ -1,17 +1,77 @@
-//! The fields that a deployment would change.
+//! What a deployment changes, or would change.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use super::definitions::full_json;
-use platformd_core::api_types::definitions::{FieldChange, PlannedAction, PlannedChange};
-use platformd_core::domain::GroupSettings;
-use platformd_core::state::ClusterState;
-use platformd_master::service::Preview;
+use platformd_core::api_types::definitions::{
+    self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
+};
+use platformd_core::domain::{ActionKind, AppId, GroupSettings, RunSpec, SpecVersion};
+use platformd_core::state::{ClusterState, InstanceRow};
+use platformd_master::service::{Preview, StartedDeployment, release_info};
 
 /// Maximum number of listed fields per app.
 const FIELDS_MAX: usize = 100;
+
+const DANGERS_MAX: usize = 100;
+
+pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response: &mut DeployResponse) {
+    for change in &preview.apps {
+        let app = &change.app;
+        if let (Some(current), Some(new)) = (state.current(app), &change.spec) {
+            response.dangers.extend(current.spec.dangers_of_change(app, new));
+            let is_migrating =
+                current.spec.is_migration() && state.app_instances(app).any(InstanceRow::is_live);
+            if is_migrating && change.replaces_instances && preview.restores.is_some() {
+                response.dangers.push(format!("{app} is running, and is stopped before it has finished"));
+            }
+        }
+    }
+    response.dangers.truncate(DANGERS_MAX);
+    response.preview = Some(definitions::Preview {
+        changes: changes_of(state, preview),
+        locked_by: preview.locked_by.iter().map(ToString::to_string).collect(),
+        restores: preview.restores,
+    });
+}
+
+/// Reads all from `state`, so that a repeated request gets the same answer.
+pub(crate) fn describe_start(
+    state: &ClusterState,
+    started: &StartedDeployment,
+    response: &mut DeployResponse,
+) {
+    let mut deleted: BTreeSet<AppId> = BTreeSet::new();
+    if let Some(row) = state.find_deployment(&started.deployment) {
+        deleted.extend(
+            row.actions().filter(|action| action.kind == ActionKind::Stop).map(|action| action.app.clone()),
+        );
+        for change in &row.changes {
+            let stored = |version: Option<SpecVersion>| state.versions.get(&(change.app.clone(), version?));
+            if let (Some(before), Some(after)) = (stored(change.before), stored(change.after)) {
+                response.dangers.extend(before.spec.dangers_of_change(&change.app, &after.spec));
+            }
+        }
+        for (project, release) in state.releases_of_deployment(row) {
+            response.releases.push(release_info(state, &project, release));
+        }
+    }
+    response.dangers.truncate(DANGERS_MAX);
+    response.started = Some(Started {
+        deployment_id: started.deployment.to_string(),
+        version: started.version.to_string(),
+        deleted: deleted.into_iter().collect(),
+    });
+}
+
+fn changed_secrets(before: &RunSpec, after: &RunSpec) -> Vec<String> {
+    let differs = |(name, revision): &(&String, &u64)| {
+        before.secret_revisions.get(*name).is_some_and(|old| old != *revision)
+    };
+    after.secret_revisions.iter().filter(differs).map(|(name, _)| name.clone()).collect()
+}
 
 /// Groups, then apps and pods. Leaves out those that stay as they are in `state`.
 pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange> {
@@ -25,7 +85,15 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
     let apps = preview.apps.iter().map(|it| {
         let before = state.current(&it.app).map(|current| full_json(&it.app, &current.spec));
         let after = it.spec.as_ref().map(|spec| full_json(&it.app, spec));
-        PlannedChange { replaces_instances: it.replaces_instances, ..change(it.app.as_str(), before, after) }
+        let secrets = match (state.current(&it.app), &it.spec) {
+            (Some(current), Some(new)) => changed_secrets(&current.spec, new),
+            _ => Vec::new(),
+        };
+        PlannedChange {
+            replaces_instances: it.replaces_instances,
+            secrets,
+            ..change(it.app.as_str(), before, after)
+        }
     });
     groups.chain(apps).collect()
 }
@@ -40,7 +108,14 @@ pub(crate) fn change(id: &str, before: Option<Value>, after: Option<Value>) -> P
             PlannedAction::Update
         }
     };
-    PlannedChange { id: id.to_owned(), is_group: false, action, replaces_instances: false, fields }
+    PlannedChange {
+        id: id.to_owned(),
+        is_group: false,
+        action,
+        replaces_instances: false,
+        fields,
+        secrets: Vec::new(),
+    }
 }
 
 fn compare(path: &str, from: &Value, to: &Value, changes: &mut Vec<FieldChange>) {

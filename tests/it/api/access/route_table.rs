@@ -137,6 +137,7 @@ impl Objects {
             (_, "/v2/apps") => json!([{"id": id("web"), "instances": 2}]),
             (_, "/v2/apps/{app}") => json!({"instances": 2}),
             ("PUT", "/v1/apps/{app}/autoscaling") => json!({"min": 1, "max": 2, "cpuPercent": 50}),
+            (_, "/v1/apps/{app}/rollback") => json!({"version": self.version}),
             ("POST", "/v2/pods") => pod(&id("other")),
             ("PUT", "/v2/pods/{pod}") => pod(&id("pod")),
             (_, "/v2/pods/{pod}::instances") => json!([self.pod_instance]),

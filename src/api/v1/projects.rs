@@ -1,0 +1,147 @@
+//! `/v1/projects`: shows, stops, starts, rolls back and deletes a project or a group.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use super::definitions::check_length;
+use super::invalid;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::extract::Query;
+use crate::route::Resource;
+use crate::server::write_request::{WriteRequest, deployment_response};
+use crate::wire::changes::{describe_preview, describe_start};
+use crate::wire::decode::parse_body;
+use platformd_base::env::blocking;
+use platformd_core::api_types::definitions::{DeployResponse, Warning};
+use platformd_core::api_types::projects::{
+    AppRollbackRequest, MESSAGE_BYTES_MAX, ProjectInfo, RollbackRequest,
+};
+use platformd_core::domain::{AppId, SpecVersion, Timestamp};
+use platformd_master::service::{ProjectEdit, project_info};
+
+/// Of the names in `include`, and of warnings.
+const LISTED_MAX: usize = 256;
+
+fn parse_id(resource: &Resource) -> Result<AppId, ApiError> {
+    AppId::parse(&resource.id)
+        .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid id: {error}")))
+}
+
+pub(super) async fn show(
+    State(context): State<Context>,
+    resource: Resource,
+    query: Query,
+) -> Result<Json<ProjectInfo>, ApiError> {
+    let (id, view) = (parse_id(&resource)?, context.read(query.is_stale()).await?);
+    let missing = ApiError::new(StatusCode::NOT_FOUND, format!("Project '{id}' does not exist"));
+    blocking(move || project_info(&view, &id)).await.map(Json).ok_or(missing)
+}
+
+pub(super) async fn stop(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    change(context, parse_id(&resource)?, ProjectEdit::Stop, request).await
+}
+
+pub(super) async fn start(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    change(context, parse_id(&resource)?, ProjectEdit::Start, request).await
+}
+
+pub(super) async fn delete(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    change(context, parse_id(&resource)?, ProjectEdit::Delete, request).await
+}
+
+pub(super) async fn roll_back(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let body: RollbackRequest =
+        serde_json::from_value(parse_body(request.json_bytes()?)?).map_err(invalid)?;
+    check_length("message", body.message.as_deref(), MESSAGE_BYTES_MAX)?;
+    if body.include.len() > LISTED_MAX {
+        return Err(invalid(format!("'include' has {} names; use at most {LISTED_MAX}", body.include.len())));
+    }
+    let (id, is_dry_run, edit) = (parse_id(&resource)?, body.dry_run, ProjectEdit::Rollback(body));
+    if is_dry_run {
+        preview(context, id, edit, request).await
+    } else {
+        change(context, id, edit, request).await
+    }
+}
+
+/// `POST /v1/apps/{app}/rollback`
+pub(super) async fn roll_back_app(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let body: AppRollbackRequest =
+        serde_json::from_value(parse_body(request.json_bytes()?)?).map_err(invalid)?;
+    let version = Timestamp::parse(&body.version)
+        .ok_or_else(|| invalid("invalid 'version'; expected one such as 2026-01-31T12:00:00.000Z"))?;
+    let (id, edit) = (parse_id(&resource)?, ProjectEdit::RollbackApp(SpecVersion(version)));
+    if body.dry_run {
+        preview(context, id, edit, request).await
+    } else {
+        change(context, id, edit, request).await
+    }
+}
+
+fn with_notes(notes: &[(AppId, String)]) -> DeployResponse {
+    let warning =
+        |(app, message): &(AppId, String)| Warning { path: app.to_string(), message: message.clone() };
+    DeployResponse {
+        warnings: notes.iter().take(LISTED_MAX).map(warning).collect(),
+        ..DeployResponse::default()
+    }
+}
+
+async fn preview(
+    context: Context,
+    id: AppId,
+    edit: ProjectEdit,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let view = context.read(/* stale */ false).await?;
+    let work = move || -> Result<DeployResponse, ApiError> {
+        let preview = context.service.preview_project(&request.caller, &view, &id, &edit)?;
+        let mut response = with_notes(&preview.warnings);
+        describe_preview(&view, &preview, &mut response);
+        Ok(response)
+    };
+    Ok(Json(blocking(work).await?).into_response())
+}
+
+async fn change(
+    context: Context,
+    id: AppId,
+    edit: ProjectEdit,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let started = context.service.edit_project(id, edit, request.options(false)).await?;
+    let (state, mut response) = (context.store().snapshot(), with_notes(&started.warnings));
+    describe_start(&state, &started, &mut response);
+    if let Some(row) = state.find_deployment(&started.deployment) {
+        let defined = row.changes.iter().filter(|change| change.after.is_some());
+        let apps: BTreeSet<AppId> = defined.map(|change| change.app.clone()).collect();
+        response.apps = apps.into_iter().collect();
+    }
+    Ok(deployment_response(StatusCode::OK, &json!(response), &started))
+}
