@@ -100,6 +100,7 @@ pub fn load_with_stdin(
         root,
         disabled_services,
         relative_paths,
+        incomplete_values: std::mem::take(&mut reader.incomplete_values),
     };
     (!reader.is_exhausted()).then_some(project)
 }

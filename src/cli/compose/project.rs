@@ -32,6 +32,8 @@ pub struct Project {
     pub disabled_services: BTreeSet<String>,
     /// Those of its paths that were written as relative ones.
     pub relative_paths: BTreeSet<PathBuf>,
+    /// The texts in which a variable was not set. A line may have several values.
+    pub incomplete_values: BTreeSet<(Place, String)>,
 }
 
 /// The place of a map's value is the line of its key.

@@ -92,6 +92,30 @@ impl<'a> Draft<'a> {
         name
     }
 
+    /// Keeps the secret that the app has for `variable`, if the new value lacks a variable that is not set. That is usual
+    /// in a checkout without `.env`.
+    pub(super) fn keep_stored_secret(&mut self, variable: Field<'a>) -> bool {
+        let name = format!("env.{}", plain_name(variable.key));
+        let Some(source) = self.current.and_then(|current| current.secrets.get(&name)) else { return false };
+        let is_incomplete =
+            |text: String| self.inputs.project.incomplete_values.contains(&(variable.place.clone(), text));
+        let is_unset = variable.node.is_none_or(|node| {
+            node.to_text().is_some_and(|value| {
+                is_incomplete(format!("{}={value}", variable.key)) || is_incomplete(value)
+            })
+        });
+        if !is_unset || !self.inputs.cluster.can_record_directories {
+            return false;
+        }
+        variable.warn(format!(
+            "a variable is not set, so {} keeps its stored secret; set the variable to change that",
+            self.id
+        ));
+        self.insert("/secrets", &name, json!({ "source": source }), variable);
+        self.insert("/env", variable.key, json!({ "secret": name }), variable);
+        true
+    }
+
     /// Returns its name in the cluster.
     pub(super) fn store_secret(&mut self, name: &str, value: Vec<u8>, origin: Field<'a>) -> String {
         if value.len() > SECRET_BYTES_MAX {

@@ -132,6 +132,9 @@ impl<'a> Draft<'a> {
 
     pub(super) fn add_environment(&mut self) {
         for variable in self.service.get("environment").entries() {
+            if self.keep_stored_secret(variable) {
+                continue;
+            }
             let Some(value) = variable.raw_text() else { continue };
             if is_secret(variable.key, &value) {
                 let secret = self.add_secret("env", variable.key, value.into_bytes(), variable);

@@ -92,6 +92,9 @@ fn interpolate<'a>(
     let outcome = run.text(text, 0);
     reader.count_text(place, run.result.len())?;
     run.unset.iter().try_for_each(|_| reader.count(place, 0))?;
+    if !run.unset.is_empty() {
+        reader.incomplete_values.insert((place.clone(), run.result.clone()));
+    }
     Some((outcome.map(|()| run.result), run.unset))
 }
 

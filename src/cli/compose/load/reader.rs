@@ -29,6 +29,8 @@ pub(super) struct Reader<'a> {
     failed: BTreeSet<Place>,
     /// Variables that have had their warning.
     pub unset: BTreeSet<String>,
+    /// See [`crate::compose::project::Project::incomplete_values`].
+    pub incomplete_values: BTreeSet<(Place, String)>,
     /// The paths that were written as relative ones.
     pub relative_paths: BTreeSet<PathBuf>,
     /// What the YAML parser has found, in all files.
@@ -56,6 +58,7 @@ impl<'a> Reader<'a> {
             with_variable,
             failed,
             unset,
+            incomplete_values: BTreeSet::new(),
             relative_paths,
             events: 0,
         }
