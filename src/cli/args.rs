@@ -16,7 +16,8 @@ use self::task_flags::{parse_cpus, parse_mem};
 #[cfg(target_os = "linux")]
 use super::commands::lock;
 use super::commands::{
-    autoscale, changes, deploy, events, exec, files, import, kv, logs, ps, status, top, update, volumes,
+    autoscale, changes, deploy, events, exec, files, import, kv, logs, ps, releases, rollback, status, top,
+    update, volumes,
 };
 use super::{ExitError, MasterAddress, OutputFormat};
 use platformd_core::domain::parse_duration;
@@ -206,18 +207,10 @@ pub enum AppCommand {
     },
     /// Start stopped apps or projects with their earlier number of instances
     Start(AppsFlags),
-    /// Go back to the previous definition of an app
-    Rollback {
-        #[command(flatten)]
-        master: MasterAddress,
-        /// Path of the app
-        app: String,
-        /// Version to restore, as 'platformd status APP' lists them [default: the last other one that worked]
-        #[arg(long, value_name = "VERSION")]
-        to: Option<String>,
-        #[command(flatten)]
-        follow: FollowFlags,
-    },
+    /// Go back to the previous release of a project, or the previous definition of an app
+    Rollback(rollback::RollbackFlags),
+    /// List the releases of a project or a group
+    Releases(releases::ReleasesFlags),
     /// Continue an upgrade that waits: send all requests to the new version
     Promote {
         #[command(flatten)]
@@ -567,9 +560,8 @@ pub(crate) fn run(
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {
             Box::pin(async move { changes::start(&master.connect()?, &apps, force.force, &follow).await })
         }
-        AppCommand::Rollback { master, app, to, follow } => {
-            Box::pin(async move { changes::rollback(&master.connect()?, &app, to.as_deref(), &follow).await })
-        }
+        AppCommand::Rollback(flags) => Box::pin(rollback::run(flags)),
+        AppCommand::Releases(flags) => Box::pin(releases::run(flags)),
         AppCommand::Promote { master, app, follow } => {
             Box::pin(async move { changes::promote(&master.connect()?, &app, &follow).await })
         }

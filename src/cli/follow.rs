@@ -311,6 +311,9 @@ impl Followed {
 
     fn describe(&self, is_live: bool) -> String {
         let (id, it) = (&self.change.app, &self.progress.instances);
+        if self.change.kind == ChangeKind::Deletion && it.desired > 0 {
+            return format!("{id}: stays until the other apps are ready");
+        }
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }

@@ -1,4 +1,4 @@
-//! Commands that change apps and groups: `scale`, `stop`, `start`, `restart`, `delete`, `rollback`, `promote`, `pause` and
+//! Commands that change apps and groups: `scale`, `stop`, `start`, `restart`, `delete`, `promote`, `pause` and
 //! `resume`; and `wait`.
 
 mod group;
@@ -9,30 +9,23 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::events::{Event, EventList};
-use super::images::Images;
 use super::logs::{self, Source};
-use super::{app_data, volumes};
+use super::{app_data, releases, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
 use crate::client::http::{MasterClient, Response, get, get_optional, send, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::{Accepted, App, OneApp, Tasks};
-use crate::definitions::{definition, replace, restore_pod};
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::print;
 use crate::output::screen::confirm;
 use crate::output::table::{count_of, join};
 use crate::{ExitError, FollowFlags, exit_code};
-use platformd_core::api_types::definitions::VersionList;
 use platformd_core::api_types::deployments::{Deployment, DeploymentList};
 use platformd_core::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
-const COMPARED_VERSIONS_MAX: usize = 20;
-
-/// Maximum number of events that `rollback` reads: enough for the deployments of the versions that it compares.
-const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
+pub(super) const COMPARED_VERSIONS_MAX: usize = 20;
 
 /// How often `wait` checks whether the deployment of a changed key has started.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -178,10 +171,11 @@ pub(crate) async fn delete(
     targets.confirm("Delete", names, has_data, is_confirmed)?;
     let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
+    let is_one_request = !targets.groups.is_empty() && releases::are_supported(master).await?;
     for group in &targets.groups {
-        changes.extend(group::delete(master, group).await?);
+        changes.extend(group::delete(master, group, is_one_request).await?);
     }
-    let secrets = group::delete_secrets(master, &secrets).await;
+    let secrets = if is_one_request { Ok(()) } else { group::delete_secrets(master, &secrets).await };
     volumes::purge_all(master, &to_purge).await?;
     follow(master, &changes, follow_flags).await.and(secrets)
 }
@@ -408,107 +402,4 @@ pub(crate) async fn wait(
         ChangeKind::Definition,
     );
     follow(master, &[change], &FollowFlags { detach: follow_flags.detach, timeout }).await
-}
-
-/// Versions whose deployment failed or was cancelled. For deployments under older masters, only the history has them.
-async fn unsuccessful_versions(
-    master: &MasterClient,
-    id: &AppId,
-    recorded: &VersionList,
-) -> Result<BTreeSet<String>, ExitError> {
-    let path = format!("/v1/events?app={id}&kind=deployment&limit={DEPLOYMENT_EVENTS_MAX}");
-    let EventList::<Event> { events, .. } = get(master, &path).await?;
-    let is_end =
-        |event: &Event| ["deployment_failed", "deployment_cancelled"].contains(&event.event_type.as_str());
-    let recorded = recorded.versions.iter().filter(|it| it.is_unsuccessful).map(|it| it.version.clone());
-    Ok(events.into_iter().filter(is_end).map(|event| event.version).chain(recorded).collect())
-}
-
-/// Restores the latest definition that worked and differs from the current one, or restores `version`. Keeps the number
-/// of instances. Replaces a running deployment, since that is usually the one to undo. Without `version`, does nothing
-/// if the latest upgrade has already been undone.
-pub(crate) async fn rollback(
-    master: &MasterClient,
-    name: &str,
-    version: Option<&str>,
-    follow_flags: &FollowFlags,
-) -> Result<(), ExitError> {
-    let id = resolve_app(master, name).await?;
-    let app = apps::find(master, &id).await?;
-    let versions = apps::versions(master, &id).await?;
-    let versions: Vec<&str> = versions.iter().map(String::as_str).collect();
-    let (version, definition) = match version {
-        Some(version) if versions.contains(&version) => (version, definition(master, &id, version).await?),
-        Some(version) => {
-            let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
-            return Err(ExitError::new(exit_code::USAGE, text));
-        }
-        None => match find_rollback_target(master, &id, &app, &versions).await? {
-            RollbackTarget::Version(version, definition) => (version, definition),
-            RollbackTarget::AlreadyRolledBack { undone } => {
-                print(&format!(
-                    "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION goes further back\n"
-                ))?;
-                // The automatic rollback may not have finished.
-                let Some(running) = app.running_deployment().filter(|_| !follow_flags.detach) else {
-                    return Ok(());
-                };
-                let change = Change::new(id, running.to_owned(), app.version.clone(), ChangeKind::Definition);
-                return follow(master, &[change], follow_flags).await;
-            }
-        },
-    };
-    let change = if app.is_pod() {
-        restore_pod(master, &id, version).await?
-    } else {
-        replace(master, &id, &app, &definition, true, Some(version)).await?
-    };
-    print(&format!("{id}: back to version {version}\n"))?;
-    follow(master, &[change], follow_flags).await
-}
-
-/// The result of searching for the version that `rollback` restores.
-enum RollbackTarget<'a> {
-    Version(&'a str, Json),
-    /// The unsuccessful upgrade to version `undone` has already been rolled back.
-    AlreadyRolledBack {
-        undone: &'a str,
-    },
-}
-
-/// The latest working version whose definition, images or secrets differ from the current ones. Restarts and scaling create versions, too.
-async fn find_rollback_target<'a>(
-    master: &MasterClient,
-    id: &AppId,
-    app: &App,
-    versions: &[&'a str],
-) -> Result<RollbackTarget<'a>, ExitError> {
-    let current = app.version.as_str();
-    let latest = definition(master, id, current).await?;
-    // Older masters lack the route, and have no secrets.
-    let recorded: VersionList =
-        get_optional(master, &format!("/v1/versions?app={id}")).await?.unwrap_or_default();
-    let unsuccessful = unsuccessful_versions(master, id, &recorded).await?;
-    let images = Images::get(master, id).await;
-    let has_other_secrets = |version: &str| {
-        !app.secrets.is_empty()
-            && recorded.versions.iter().any(|it| it.version == version && it.has_other_secrets)
-    };
-    let mut undone = None;
-    let earlier = versions.iter().filter(|version| **version < current);
-    for version in earlier.take(COMPARED_VERSIONS_MAX) {
-        let earlier = definition(master, id, version).await?;
-        let is_same =
-            earlier == latest && !images.are_different(version, current) && !has_other_secrets(version);
-        match (is_same, unsuccessful.contains(*version), undone) {
-            (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
-            (true, ..) => {}
-            (false, true, _) => undone = undone.or(Some(*version)),
-            (false, false, _) => return Ok(RollbackTarget::Version(version, earlier)),
-        }
-    }
-    let text = format!(
-        "{id} has no earlier definition that worked; 'platformd status {id}' lists its versions for --to VERSION"
-    );
-    Err(ExitError::new(exit_code::FAILED, text))
 }

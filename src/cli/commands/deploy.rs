@@ -3,9 +3,10 @@
 mod cluster;
 mod images;
 mod logins;
-mod preview;
+pub(super) mod preview;
 mod project;
 mod published_ports;
+mod release;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 use hyper::{Method, StatusCode};
 
 pub use self::project::{LoadedProject, is_project};
+pub(super) use self::release::confirm_dangers;
 use super::changes::locked;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
@@ -43,6 +45,12 @@ pub struct DeployFlags {
     /// Delete the apps, pods and subgroups that the files omit from their groups
     #[arg(long)]
     prune: bool,
+    /// Note for the list of releases
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Do not ask before a port loses its protection, or a secret of a service with data changes
+    #[arg(short, long)]
+    yes: bool,
     /// Name of the project and its group, such as shop or team/shop [default: as in Compose]
     #[arg(long, help_heading = COMPOSE_HEADING)]
     name: Option<String>,
@@ -90,6 +98,8 @@ pub(crate) async fn deploy(
     let DeployFlags {
         files: _,
         exit_code: _,
+        message: _,
+        yes: _,
         dry_run,
         prune,
         name,
@@ -111,7 +121,9 @@ pub(crate) async fn deploy(
     }
     print_warnings(&[&documents.warnings, directory.warnings()].concat())?;
     let (definitions, dry_run, prune) = (documents.values.clone(), *dry_run, *prune);
-    let request = directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
+    let mut request =
+        directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
+    let confirmed = release::prepare(master, &mut request, flags).await?;
     let response = submit(master, request, force).await?;
     if response.status == StatusCode::NOT_FOUND {
         if !directory.is_empty() {
@@ -130,7 +142,9 @@ pub(crate) async fn deploy(
         directory.check(&response.body_or_default())?;
         return Err(documents.refusal(exit_code::USAGE, &response.body, Scope::DEFINITIONS));
     }
-    let Some(changes) = accepted_changes(response.into_result(master)?, flags)? else { return Ok(()) };
+    let Some(changes) = accepted_changes(response.into_result(master)?, flags, &confirmed)? else {
+        return Ok(());
+    };
     follow(master, &changes, follow_flags).await
 }
 
@@ -155,10 +169,17 @@ async fn submit(master: &MasterClient, request: DeployRequest, force: bool) -> R
 }
 
 /// Prints the preview of a dry run, or else returns what to wait for.
-fn accepted_changes(response: DeployResponse, flags: &DeployFlags) -> Result<Option<Vec<Change>>, ExitError> {
-    let DeployResponse { apps, started, preview, extras, .. } = response;
+fn accepted_changes(
+    response: DeployResponse,
+    flags: &DeployFlags,
+    confirmed: &[String],
+) -> Result<Option<Vec<Change>>, ExitError> {
+    let DeployResponse { apps, started, preview, extras, dangers, releases, .. } = &response;
+    if dangers != confirmed {
+        print_warnings(dangers)?;
+    }
     if let Some(preview) = preview {
-        print(&preview::format(&apps, &preview, &extras))?;
+        print(&preview::format(apps, preview, extras))?;
         let differs = !preview.changes.is_empty() || extras.iter().any(|extra| extra.change.is_some());
         return if flags.exit_code && differs {
             Err(ExitError::new(exit_code::DIFFERS, ""))
@@ -166,14 +187,21 @@ fn accepted_changes(response: DeployResponse, flags: &DeployFlags) -> Result<Opt
             Ok(None)
         };
     }
-    print(&preview::format_applied(&extras))?;
+    print(&preview::format_applied(extras))?;
     let Some(started) = started else { return Ok(None) };
+    releases.iter().try_for_each(super::releases::announce)?;
     started.deleted.iter().try_for_each(|app| print(&format!("Deleting {app}, which the files omit\n")))?;
-    let defined = apps.into_iter().map(|app| (app, ChangeKind::Definition));
+    Ok(Some(started_changes(response, ChangeKind::Definition)))
+}
+
+/// `kind` is that of the apps that are not deleted.
+pub(super) fn started_changes(response: DeployResponse, kind: ChangeKind) -> Vec<Change> {
+    let Some(started) = response.started else { return Vec::new() };
+    let defined = response.apps.into_iter().map(|app| (app, kind));
     let changes = defined.chain(started.deleted.into_iter().map(|app| (app, ChangeKind::Deletion)));
     let (deployment, version) = (started.deployment_id, started.version);
     let change = |(app, kind)| Change::new(app, deployment.clone(), version.clone(), kind);
-    Ok(Some(changes.map(change).collect()))
+    changes.map(change).collect()
 }
 
 /// The error for a route that the leader does not have.

@@ -84,6 +84,8 @@ pub struct Cluster {
     pub access: Access,
     /// The apps that the project has now.
     pub apps: BTreeMap<AppId, RunSpec>,
+    /// Of the apps that are stopped.
+    pub instances_before_stop: BTreeMap<AppId, u32>,
     /// The service ports of all apps that the caller can see.
     pub ports: BTreeMap<u16, AppId>,
     /// The ports on which `platformd dev` itself listens.

@@ -33,7 +33,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Control upgrades",
         &[
-            ("rollback", "Go back to the previous definition of an app"),
+            ("releases", "List the releases of a project"),
+            ("rollback", "Go back to an earlier release, or version of an app"),
             ("promote", "Send all requests to the new version"),
             ("pause", "Stop an upgrade for a while"),
             ("resume", "Continue a paused upgrade"),

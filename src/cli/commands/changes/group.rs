@@ -1,13 +1,14 @@
 //! Stops, starts, restarts or deletes a group in one deployment. The master orders its apps by their dependencies.
 //!
-//! Apps that have finished are left alone, so that a migration does not run again.
+//! Apps that have finished are left alone, so that a migration does not run again. The client chooses the apps only for
+//! masters before 0.4.0.
 
 use std::collections::BTreeSet;
 
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 
-use super::{locked, version_before_stop};
+use super::{locked, releases, version_before_stop};
 use crate::apps::{AppWithSummary, is_in_group};
 use crate::client::http::{MasterClient, get_optional, send_change};
 use crate::client::json::Json;
@@ -18,6 +19,7 @@ use crate::groups::Group;
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, exit_code};
+use platformd_core::api_types::definitions::DeployResponse;
 use platformd_core::api_types::secrets::SecretList;
 use platformd_core::domain::AppId;
 
@@ -61,6 +63,9 @@ pub(super) async fn stop(
     group: &Group,
     force: bool,
 ) -> Result<Vec<Change>, ExitError> {
+    if active(group).next().is_some() && releases::are_supported(master).await? {
+        return change_project(master, group, Method::POST, &format!("/stop?force={force}")).await;
+    }
     let mut scalings = Vec::new();
     for (id, it) in active(group) {
         let placement = it.app.placement.every_agent.then(|| Json::field("everyAgent", false));
@@ -80,6 +85,8 @@ pub(super) async fn start(
     let is_stopped = |it: &AppWithSummary| it.app.instances == 0 && !it.app.placement.every_agent;
     if !group.apps().any(is_stopped) {
         print(&format!("{} is not stopped\n", group.id))?;
+    } else if releases::are_supported(master).await? {
+        return change_project(master, group, Method::POST, &format!("/start?force={force}")).await;
     }
     let mut scalings = Vec::new();
     for (id, _) in group.members.iter().filter(|(_, it)| is_stopped(it)) {
@@ -119,10 +126,34 @@ pub(super) async fn restart(
 }
 
 /// Replaces running deployments, as the deletion of an app does.
-pub(super) async fn delete(master: &MasterClient, group: &Group) -> Result<Vec<Change>, ExitError> {
+pub(super) async fn delete(
+    master: &MasterClient,
+    group: &Group,
+    with_secrets: bool,
+) -> Result<Vec<Change>, ExitError> {
+    if with_secrets {
+        return change_project(master, group, Method::DELETE, "?force=true").await;
+    }
     let request = (Method::DELETE, format!("/v2/groups{}?force=true", group.id), None);
     send(master, request, group.members.iter().map(|(id, _)| id.clone()).collect(), ChangeKind::Deletion)
         .await
+}
+
+async fn change_project(
+    master: &MasterClient,
+    group: &Group,
+    method: Method,
+    suffix: &str,
+) -> Result<Vec<Change>, ExitError> {
+    let response = send_change(master, method, &format!("/v1/projects{}{suffix}", group.id), None).await?;
+    let locks = response.locks();
+    if !locks.is_empty() {
+        let apps: Vec<AppId> = group.members.iter().map(|(id, _)| id.clone()).collect();
+        return Err(locked(master, &locks, &apps).await);
+    }
+    let response: DeployResponse = response.into_result(master)?;
+    response.warnings.iter().for_each(|warning| print_note(&warning.message));
+    Ok(crate::commands::deploy::started_changes(response, ChangeKind::Scale))
 }
 
 /// Starts the deployment that changes `apps`, unless there are none.

@@ -29,6 +29,12 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     let apps = apps(master, group).await?;
+    let mut instances_before_stop = BTreeMap::new();
+    if apps.values().any(|spec| spec.instances == 0) {
+        let members = crate::commands::releases::read_project(master, group).await?.apps;
+        instances_before_stop
+            .extend(members.into_iter().filter_map(|app| Some((app.id, app.instances_before_stop?))));
+    }
     let EndpointList { services, .. } = get(master, "/v1/endpoints").await?;
     let ports =
         services.into_iter().filter_map(|it| Some((it.service_port, AppId::parse(&it.app).ok()?))).collect();
@@ -52,6 +58,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
     Ok(Cluster {
         access: Access { role, scope },
         apps,
+        instances_before_stop,
         ports,
         api_ports: BTreeSet::new(),
         directories,

@@ -1,4 +1,4 @@
-//! Output of `platformd deploy --dry-run`.
+//! Output of `platformd deploy --dry-run` and `rollback --dry-run`.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,10 @@ use platformd_core::domain::AppId;
 /// Longest value that is printed in full.
 const VALUE_CHARS_MAX: usize = 200;
 
-pub(super) fn format(apps: &[AppId], preview: &Preview, extras: &[Extra]) -> String {
-    let mut lines: Vec<String> = preview.changes.iter().flat_map(describe).collect();
+pub(crate) fn format(apps: &[AppId], preview: &Preview, extras: &[Extra]) -> String {
+    let mut lines: Vec<String> =
+        Vec::from_iter(preview.restores.map(|number| format!("Back to release {number}:")));
+    lines.extend(preview.changes.iter().flat_map(describe));
     let changed: BTreeSet<&str> = preview.changes.iter().map(|change| change.id.as_str()).collect();
     lines.extend(
         apps.iter().filter(|app| !changed.contains(app.as_str())).map(|app| format!("{app}: unchanged")),
@@ -54,7 +56,9 @@ fn describe(change: &PlannedChange) -> Vec<String> {
     let what = match change.action {
         PlannedAction::Create => "would be created",
         PlannedAction::Delete => "would be deleted",
-        PlannedAction::Update if change.replaces_instances && change.fields.is_empty() => {
+        PlannedAction::Update
+            if change.replaces_instances && change.fields.is_empty() && change.secrets.is_empty() =>
+        {
             "would get new instances, for a changed secret or file, or for a new version of an app that waits for it"
         }
         PlannedAction::Update if change.replaces_instances => "would be changed, and its instances replaced",
@@ -71,6 +75,7 @@ fn describe(change: &PlannedChange) -> Vec<String> {
         .fields
         .iter()
         .map(|it| format!("  {}: {} -> {}", it.path, show(Json::of(&it.from)), show(Json::of(&it.to))));
+    let secrets = change.secrets.iter().map(|name| format!("  {name}: another value"));
     let kind = if change.is_group { "group " } else { "" };
-    std::iter::once(format!("{kind}{}: {what}", change.id)).chain(fields).collect()
+    std::iter::once(format!("{kind}{}: {what}", change.id)).chain(fields).chain(secrets).collect()
 }

@@ -164,13 +164,14 @@ impl LoadedProject {
             problems.check()?;
             converted = again;
         }
-        let request = self.request(&converted, &cluster)?;
-        let response = submit(master, self.directory.add_to(request), force).await?;
+        let mut request = self.directory.add_to(self.request(&converted, &cluster)?);
+        let confirmed = super::release::prepare(master, &mut request, flags).await?;
+        let response = submit(master, request, force).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(needs_upgrade(master, "Compose files"));
         }
         let response = self.read_response(master, response, &converted).await?;
-        let Some(changes) = accepted_changes(response, flags)? else { return Ok(None) };
+        let Some(changes) = accepted_changes(response, flags, &confirmed)? else { return Ok(None) };
         let after = cluster::apps(master, &self.group).await.unwrap_or_default();
         let changed =
             after.into_iter().filter(|(id, spec)| cluster.apps.get(id) != Some(spec)).map(|(id, _)| id);

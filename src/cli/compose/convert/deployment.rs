@@ -24,8 +24,9 @@ impl<'a> Draft<'a> {
             None | Some("replicated" | "replicated-job") => {}
             Some(_) => mode.error("expected replicated, replicated-job or global"),
         }
-        // Without a number, an app keeps the one that it has, unless it is stopped.
-        let restart = self.current.filter(|it| it.instances == 0 || it.is_on_every_agent()).map(|_| 1);
+        // Without a number, an app keeps the one that it has, or had before it was stopped.
+        let earlier = self.inputs.cluster.instances_before_stop.get(&self.id).map_or(1, |count| *count);
+        let restart = self.current.filter(|it| it.instances == 0 || it.is_on_every_agent()).map(|_| earlier);
         if let Some(count) = replicas.integer::<u32>().or(restart) {
             self.set("/instances", count, replicas);
         }

@@ -1,0 +1,211 @@
+//! `platformd rollback`: restores a release of a project, or a version of one app.
+//!
+//! It replaces a running deployment, since that is usually the one to undo.
+
+mod version;
+
+use hyper::{Method, StatusCode};
+
+use self::version::{RollbackTarget, find_rollback_target};
+use super::deploy::{confirm_dangers, needs_upgrade, preview, started_changes};
+use super::releases;
+use crate::client::http::{MasterClient, error_message, send_change};
+use crate::client::json::Json;
+use crate::client::marathon::App;
+use crate::definitions::{definition, replace, restore_pod};
+use crate::follow::{Change, ChangeKind, follow};
+use crate::groups::{self, Named};
+use crate::output::{print, print_note};
+use crate::{ExitError, FollowFlags, MasterAddress, apps, exit_code};
+use platformd_core::api_types::definitions::{DeployResponse, Preview};
+use platformd_core::api_types::projects::{AppRollbackRequest, RollbackRequest, SecretChoice};
+use platformd_core::domain::AppId;
+
+const PROJECT_HEADING: &str = "Projects and groups";
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct RollbackFlags {
+    #[command(flatten)]
+    master: MasterAddress,
+    /// Path of an app, a project or a group
+    app: String,
+    /// A release from 'platformd releases', or a version from 'platformd status APP' [default: the last other one that worked]
+    #[arg(long, value_name = "VERSION")]
+    to: Option<String>,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before a dangerous change
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    follow: FollowFlags,
+    /// Also roll back this service, although it writes data; may be repeated
+    #[arg(long, value_name = "SERVICE", help_heading = PROJECT_HEADING)]
+    include: Vec<String>,
+    /// Which secrets all services get, if those of a service with data have changed
+    #[arg(long, value_enum, value_name = "WHICH", help_heading = PROJECT_HEADING)]
+    secrets: Option<Secrets>,
+    /// Note for the list of releases
+    #[arg(short, long, value_name = "TEXT", help_heading = PROJECT_HEADING)]
+    message: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Secrets {
+    Old,
+    Current,
+}
+
+pub(crate) async fn run(flags: RollbackFlags) -> Result<(), ExitError> {
+    let master = &flags.master.connect()?;
+    match groups::resolve(master, &flags.app).await? {
+        Named::Group(group) => roll_back_project(master, &group.id, &flags).await,
+        Named::App(id) => roll_back_app(master, id, &flags).await,
+    }
+}
+
+async fn post(master: &MasterClient, resource: &str, body: Json) -> Result<DeployResponse, ExitError> {
+    let path = format!("/v1/{resource}/rollback?force=true");
+    let response = send_change(master, Method::POST, &path, Some(body)).await?;
+    if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+        return Err(ExitError::new(exit_code::FAILED, error_message(&response.body)));
+    }
+    response.into_result(master)
+}
+
+/// Prints the notes and dangers of a dry run. With `--dry-run`, also prints its changes.
+fn review(response: DeployResponse, flags: &RollbackFlags) -> Result<Preview, ExitError> {
+    response.warnings.iter().for_each(|warning| print_note(&warning.message));
+    confirm_dangers(&response.dangers, flags.yes || flags.dry_run)?;
+    let planned = Preview { locked_by: Vec::new(), ..response.preview.unwrap_or_default() };
+    if flags.dry_run {
+        print(&preview::format(&[], &planned, &[]))?;
+    }
+    Ok(planned)
+}
+
+async fn roll_back_project(
+    master: &MasterClient,
+    id: &AppId,
+    flags: &RollbackFlags,
+) -> Result<(), ExitError> {
+    if !releases::are_supported(master).await? {
+        let text =
+            format!("{id} is a group, whose rollback needs masters of 0.4.0; roll back its apps one by one");
+        return Err(ExitError::new(exit_code::FAILED, text));
+    }
+    let to = flags.to.as_deref().map(str::parse).transpose().map_err(|_| {
+        let text = format!("--to takes the number of a release; 'platformd releases {id}' lists them");
+        ExitError::new(exit_code::USAGE, text)
+    })?;
+    let secrets = flags.secrets.map(|secrets| match secrets {
+        Secrets::Old => SecretChoice::Old,
+        Secrets::Current => SecretChoice::Current,
+    });
+    let (include, message, resource) =
+        (flags.include.clone(), flags.message.clone(), format!("projects{id}"));
+    let request = RollbackRequest { to, include, secrets, message, dry_run: true };
+    let planned = review(post(master, &resource, Json::of(&request)).await?, flags)?;
+    if flags.dry_run {
+        return Ok(());
+    }
+    if planned.changes.is_empty() {
+        let target = planned.restores.unwrap_or_default();
+        return print(&format!(
+            "{id}: nothing to change for release {target}; --to RELEASE chooses another one\n"
+        ));
+    }
+    // Another release may have begun since the dry run.
+    let request = RollbackRequest { to: planned.restores, dry_run: false, ..request };
+    let response = post(master, &resource, Json::of(&request)).await?;
+    response.releases.iter().try_for_each(releases::announce)?;
+    follow(master, &started_changes(response, ChangeKind::Definition), &flags.follow).await
+}
+
+/// Keeps the number of instances. Without `--to`, does nothing if the latest upgrade has already been undone.
+async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) -> Result<(), ExitError> {
+    let app = apps::find(master, &id).await?;
+    if !flags.include.is_empty() || flags.secrets.is_some() || flags.message.is_some() {
+        let text =
+            format!("{id} is an app, and --include, --secrets and --message are for projects; remove them");
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    let versions = apps::versions(master, &id).await?;
+    let versions: Vec<&str> = versions.iter().map(String::as_str).collect();
+    let of_release = version_in_release(master, &id, flags.to.as_deref()).await?;
+    let (version, definition) = match of_release.as_deref().or(flags.to.as_deref()) {
+        Some(version) if versions.contains(&version) => (version, definition(master, &id, version).await?),
+        Some(version) => {
+            let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
+            return Err(ExitError::new(exit_code::USAGE, text));
+        }
+        None => match find_rollback_target(master, &id, &app, &versions).await? {
+            RollbackTarget::Version(version, definition) => (version, definition),
+            RollbackTarget::AlreadyRolledBack { undone } => {
+                return follow_automatic(master, id, &app, undone, flags).await;
+            }
+        },
+    };
+    let changes = if releases::are_supported(master).await? {
+        let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
+        let resource = format!("apps{id}");
+        review(post(master, &resource, request(true)).await?, flags)?;
+        if flags.dry_run {
+            return Ok(());
+        }
+        let response =
+            DeployResponse { apps: vec![id.clone()], ..post(master, &resource, request(false)).await? };
+        started_changes(response, ChangeKind::Definition)
+    } else if flags.dry_run {
+        return Err(needs_upgrade(master, "rollback --dry-run"));
+    } else if app.is_pod() {
+        vec![restore_pod(master, &id, version).await?]
+    } else {
+        if !app.secrets.is_empty() {
+            print_note(
+                "until all masters have 0.4.0, a rollback may keep the current files and secret variables",
+            );
+        }
+        vec![replace(master, &id, &app, &definition, true, Some(version)).await?]
+    };
+    print(&format!("{id}: back to version {version}\n"))?;
+    follow(master, &changes, &flags.follow).await
+}
+
+/// `None` unless `to` is the number of a release that has the app.
+async fn version_in_release(
+    master: &MasterClient,
+    id: &AppId,
+    to: Option<&str>,
+) -> Result<Option<String>, ExitError> {
+    let (Some(project), Some(number)) = (id.project(), to.and_then(|to| to.parse::<u32>().ok())) else {
+        return Ok(None);
+    };
+    let releases = releases::read_project(master, &project).await?.releases;
+    Ok(releases
+        .into_iter()
+        .find(|release| release.number == number)
+        .and_then(|mut release| release.versions.remove(id)))
+}
+
+async fn follow_automatic(
+    master: &MasterClient,
+    id: AppId,
+    app: &App,
+    undone: &str,
+    flags: &RollbackFlags,
+) -> Result<(), ExitError> {
+    print(&format!(
+        "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION goes further back\n"
+    ))?;
+    // The automatic rollback may not have finished.
+    if let Some(running) = app.running_deployment()
+        && !flags.follow.detach
+        && !flags.dry_run
+    {
+        let change = Change::new(id, running.to_owned(), app.version.clone(), ChangeKind::Definition);
+        return follow(master, &[change], &flags.follow).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Finds the version to which one app goes back.
+
+use std::collections::BTreeSet;
+
+use crate::client::http::{MasterClient, get, get_optional};
+use crate::client::json::Json;
+use crate::client::marathon::App;
+use crate::commands::changes::COMPARED_VERSIONS_MAX;
+use crate::commands::events::{Event, EventList};
+use crate::commands::images::Images;
+use crate::definitions::definition;
+use crate::{ExitError, exit_code};
+use platformd_core::api_types::definitions::VersionList;
+use platformd_core::domain::AppId;
+
+/// Maximum number of events that `rollback` reads: enough for the deployments of the versions that it compares.
+const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
+
+/// Versions whose deployment failed or was cancelled. For deployments under older masters, only the history has them.
+async fn unsuccessful_versions(
+    master: &MasterClient,
+    id: &AppId,
+    recorded: &VersionList,
+) -> Result<BTreeSet<String>, ExitError> {
+    let path = format!("/v1/events?app={id}&kind=deployment&limit={DEPLOYMENT_EVENTS_MAX}");
+    let EventList::<Event> { events, .. } = get(master, &path).await?;
+    let is_end =
+        |event: &Event| ["deployment_failed", "deployment_cancelled"].contains(&event.event_type.as_str());
+    let recorded = recorded.versions.iter().filter(|it| it.is_unsuccessful).map(|it| it.version.clone());
+    Ok(events.into_iter().filter(is_end).map(|event| event.version).chain(recorded).collect())
+}
+
+/// The result of searching for the version that `rollback` restores.
+pub(super) enum RollbackTarget<'a> {
+    Version(&'a str, Json),
+    /// The unsuccessful upgrade to version `undone` has already been rolled back.
+    AlreadyRolledBack {
+        undone: &'a str,
+    },
+}
+
+/// The latest working version whose definition, images or secrets differ from the current ones. Restarts and scaling create versions, too.
+pub(super) async fn find_rollback_target<'a>(
+    master: &MasterClient,
+    id: &AppId,
+    app: &App,
+    versions: &[&'a str],
+) -> Result<RollbackTarget<'a>, ExitError> {
+    let current = app.version.as_str();
+    let latest = definition(master, id, current).await?;
+    // Older masters lack the route, and have no secrets.
+    let recorded: VersionList =
+        get_optional(master, &format!("/v1/versions?app={id}")).await?.unwrap_or_default();
+    let unsuccessful = unsuccessful_versions(master, id, &recorded).await?;
+    let images = Images::get(master, id).await;
+    let has_other_secrets = |version: &str| {
+        !app.secrets.is_empty()
+            && recorded.versions.iter().any(|it| it.version == version && it.has_other_secrets)
+    };
+    let mut undone = None;
+    let earlier = versions.iter().filter(|version| **version < current);
+    for version in earlier.take(COMPARED_VERSIONS_MAX) {
+        let earlier = definition(master, id, version).await?;
+        let is_same =
+            earlier == latest && !images.are_different(version, current) && !has_other_secrets(version);
+        match (is_same, unsuccessful.contains(*version), undone) {
+            (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
+            (true, ..) => {}
+            (false, true, _) => undone = undone.or(Some(*version)),
+            (false, false, _) => return Ok(RollbackTarget::Version(version, earlier)),
+        }
+    }
+    let text = format!(
+        "{id} has no earlier definition that worked; 'platformd status {id}' lists its versions for --to VERSION"
+    );
+    Err(ExitError::new(exit_code::FAILED, text))
+}
