@@ -42,6 +42,7 @@ mod progress;
 mod prometheus;
 mod proxy;
 mod quotas;
+mod releases;
 mod retries;
 mod routes;
 mod secrets;
