@@ -111,7 +111,7 @@ pub fn names(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Each runs a new cluster.
-const SCENARIOS: [&str; 7] = ["apps", "nights", "frameworks", "recovery", "data", "loss", "log"];
+const SCENARIOS: [&str; 8] = ["apps", "nights", "frameworks", "recovery", "data", "loss", "releases", "log"];
 
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
@@ -131,6 +131,7 @@ pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
             "recovery" => recovery::run(seed, oracle).map(|()| oracle.summary()),
             "data" => data::run(seed, oracle),
             "loss" => data::loss::run(seed, oracle),
+            "releases" => data::releases::run(seed, oracle),
             _ => Ok(format!("{} writes", raft_log::run(seed))),
         });
         summaries.push(format!("{scenario}: {}", summary.map_err(|error| format!("{scenario}: {error}"))?));
@@ -238,11 +239,18 @@ struct Phase {
     is_healed: AtomicBool,
 }
 
+/// A run fails if its client has not finished after this much simulated time.
+pub const DURATION_MAX: Duration = Duration::from_secs(600);
+
 pub fn build(seed: u64) -> turmoil::Sim<'static> {
+    build_for(seed, DURATION_MAX)
+}
+
+pub fn build_for(seed: u64, duration_max: Duration) -> turmoil::Sim<'static> {
     let mut builder = turmoil::Builder::new();
     builder
         .rng_seed(seed)
-        .simulation_duration(Duration::from_secs(600))
+        .simulation_duration(duration_max)
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(200))
         .max_message_latency(Duration::from_millis(8))

@@ -62,7 +62,7 @@ pub fn run(seed: u64, oracle: &Oracle) -> Result<String, String> {
     use Disaster::{BadWrite, CutOff, DiskLost, PowerOff, Removed};
     let disaster = [CutOff, Removed, PowerOff, DiskLost, BadWrite][(seed % 5) as usize];
     let hit = OWNERS[(seed % 2) as usize];
-    let (mut sim, masters, machines) = start_cluster(seed, oracle);
+    let (mut sim, masters, machines) = start_cluster(seed, oracle, simulation::DURATION_MAX);
     let progress = Rc::new(Progress { phase: Cell::new(Phase::SetUp), may_start_empty: Cell::new(false) });
     let operator = Operator::new(masters.clone(), oracle.clone());
     sim.client("client", SeededRng::scope(seed, operate(operator, disaster, hit, Rc::clone(&progress))));

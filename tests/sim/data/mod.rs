@@ -5,6 +5,7 @@ mod agent;
 mod client;
 mod ledger;
 pub mod loss;
+pub mod releases;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -41,8 +42,12 @@ enum Phase {
 }
 
 /// Three masters, and three agents that share a store for backups.
-fn start_cluster(seed: u64, oracle: &Oracle) -> (turmoil::Sim<'static>, Vec<String>, Vec<Arc<Machine>>) {
-    let mut sim = simulation::build(seed);
+fn start_cluster(
+    seed: u64,
+    oracle: &Oracle,
+    duration_max: Duration,
+) -> (turmoil::Sim<'static>, Vec<String>, Vec<Arc<Machine>>) {
+    let mut sim = simulation::build_for(seed, duration_max);
     let (masters, agents) = (simulation::names("master", 3), simulation::names("agent", 3));
     for (n, name) in masters.iter().enumerate() {
         simulation::add_master(&mut sim, seed, n, name, &masters, oracle, Arc::new(SystemClock));
@@ -59,7 +64,7 @@ fn start_cluster(seed: u64, oracle: &Oracle) -> (turmoil::Sim<'static>, Vec<Stri
 
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64, oracle: &Oracle) -> Result<String, String> {
-    let (mut sim, masters, machines) = start_cluster(seed, oracle);
+    let (mut sim, masters, machines) = start_cluster(seed, oracle, simulation::DURATION_MAX);
     let agents = machines.iter().map(|machine| machine.name.clone()).collect();
     let phase = Rc::new(Cell::new(Phase::SetUp));
     let operator = Operator::new(masters.clone(), oracle.clone());
