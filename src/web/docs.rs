@@ -110,6 +110,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "kv-store" "docs/reference/kv.md"
             "logs" "docs/reference/logs.md"
             "projects" "docs/reference/projects.md"
+            "releases" "docs/reference/releases.md"
             "project-network" "docs/reference/project-network.md"
             "stored-images" "docs/reference/stored-images.md"
             "volume-rules" "docs/reference/volumes.md"
