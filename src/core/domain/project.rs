@@ -33,6 +33,11 @@ impl AppId {
 }
 
 impl RunSpec {
+    /// How often an instance that must end may run. `None` if it starts again after every failure.
+    pub fn max_attempts(&self) -> Option<u32> {
+        self.upgrade.options.max_attempts.filter(|_| self.completion == Some(Completion::Required))
+    }
+
     pub fn is_on_project_network(&self) -> bool {
         self.networks.iter().any(|network| matches!(network, Network::Project { .. }))
     }

@@ -49,6 +49,21 @@ pub struct RolloutOptions {
     /// By how many percentage points the error rate of the new version may exceed that of the old one. From level 5 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_error_percent: Option<Scalar>,
+    /// Whether a new configuration with the same image name runs the same digest. From level 7 on, like the next four.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_image: Option<bool>,
+    /// See [`super::RunSpec::max_attempts`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// Whether a migration, and the start of an app that may be filling its volume, may take any time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_for_data_work: Option<bool>,
+    /// Replaces the grace period of health checks during an upgrade, which fails with its first unhealthy instance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_period: Option<Duration>,
+    /// An upgrade fails if a new instance has run for so long without passing its health checks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthy_deadline: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +94,26 @@ impl RolloutOptions {
 
     pub fn has_auto_rollback(&self) -> bool {
         self.auto_rollback.unwrap_or(true)
+    }
+
+    pub fn keeps_image(&self) -> bool {
+        self.keep_image.unwrap_or(false)
+    }
+
+    pub fn waits_for_data_work(&self) -> bool {
+        self.wait_for_data_work.unwrap_or(false)
+    }
+
+    /// Whether one instance that does not become healthy fails an upgrade.
+    pub fn has_health_limit(&self) -> bool {
+        self.start_period.or(self.healthy_deadline).is_some()
+    }
+
+    /// Whether an option is set that needs [`super::Level::V0_4`].
+    pub fn has_safeguards(&self) -> bool {
+        self.keep_image.or(self.wait_for_data_work).is_some()
+            || self.max_attempts.is_some()
+            || self.has_health_limit()
     }
 
     pub fn drain(&self) -> Duration {

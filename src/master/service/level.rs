@@ -25,5 +25,6 @@ fn level(spec: &RunSpec) -> Level {
     let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
     let judging = judging.into_iter().chain(spec.upgrade.options.min_requests().map(|_| Level::V0_3));
     let judging = judging.chain(spec.backup.as_ref().map(|_| Level::V0_3));
+    let judging = judging.chain(spec.upgrade.options.has_safeguards().then_some(Level::V0_4));
     patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
 }

@@ -332,6 +332,12 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         drain: seconds(fields, "drainSeconds"),
         min_ready: seconds(fields, "minReadySeconds"),
         on_key_change: read_on_key_change(fields),
+        keep_image: fields.ignore_if_invalid("keepImage", Fields::flag),
+        max_attempts: fields
+            .ignore_if_invalid("maxAttempts", |fields, name| fields.integer(name, 1, INT_MAX)),
+        wait_for_data_work: fields.ignore_if_invalid("waitForDataWork", Fields::flag),
+        start_period: fields.ignore_if_invalid("startPeriodSeconds", positive_seconds),
+        healthy_deadline: fields.ignore_if_invalid("healthyDeadlineSeconds", positive_seconds),
     }
 }
 
@@ -384,4 +390,8 @@ fn reject_unsupported(fields: &mut Fields) {
 
 pub(super) fn seconds(fields: &mut Fields, name: &'static str) -> Option<Duration> {
     fields.integer(name, 0, INT_MAX).map(|seconds| Duration::from_secs(u64::from(seconds)))
+}
+
+fn positive_seconds(fields: &mut Fields, name: &'static str) -> Option<Duration> {
+    fields.integer(name, 1, INT_MAX).map(|seconds| Duration::from_secs(u64::from(seconds)))
 }

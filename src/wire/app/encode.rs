@@ -62,6 +62,11 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         min_ready,
         on_key_change,
         max_error_percent,
+        keep_image,
+        max_attempts,
+        wait_for_data_work,
+        start_period,
+        healthy_deadline,
     } = options;
     let mut map = into_map(json!({
         "minimumHealthCapacity": millionths(minimum_health_capacity),
@@ -83,6 +88,11 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         ("drainSeconds", seconds(drain)),
         ("minReadySeconds", seconds(min_ready)),
         ("onKeyChange", on_key_change.map(|action| json!(action.as_str()))),
+        ("keepImage", keep_image.map(Value::Bool)),
+        ("maxAttempts", max_attempts.map(Value::from)),
+        ("waitForDataWork", wait_for_data_work.map(Value::Bool)),
+        ("startPeriodSeconds", seconds(start_period)),
+        ("healthyDeadlineSeconds", seconds(healthy_deadline)),
     ];
     map.extend(written.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
     Value::Object(map)

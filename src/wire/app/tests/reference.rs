@@ -133,6 +133,9 @@ fn effective(document: &Value) -> Option<RunSpec> {
         max_error_percent: Some(options.max_error_percent()),
         min_ready: Some(options.min_ready()),
         on_key_change: Some(options.on_key_change()),
+        keep_image: Some(options.keeps_image()),
+        wait_for_data_work: Some(options.waits_for_data_work()),
+        ..options
     };
     Some(spec)
 }
