@@ -11,6 +11,9 @@ pub const DEFAULT_REGISTRY: &str = "docker.io";
 /// Docker allows 255 bytes for the repository and 128 for the tag. The rest is for a digest.
 pub const IMAGE_NAME_BYTES_MAX: usize = 600;
 
+/// Has the digest for which `deploy --pull` has last upgraded the app. Its change resolves the tag despite `keepImage`.
+pub const PULLED_LABEL: &str = "compose.pulled";
+
 /// Maximum number of unused images per message. The rest wait for a later one.
 pub const UNUSED_IMAGES_MAX: usize = 512;
 

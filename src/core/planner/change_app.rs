@@ -56,7 +56,7 @@ pub fn change_app(
         let images = match restored_config.or(same_as.filter(|it| images::has_digests(state, app, *it))) {
             _ if last_config_change != version => None,
             Some(config) => images::restored(state, app, config, &spec),
-            None => images::unresolved(state, &spec),
+            None => images::kept_or_unresolved(state, app, &spec),
         };
         let app_version = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
         let expected = state.apps.get(app).map(|row| row.version);

@@ -1,13 +1,33 @@
 //! Decides whether a new configuration of an app resolves its tags again, or keeps the digests of an earlier one.
 
+use crate::domain::image::PULLED_LABEL;
 use crate::domain::{AppId, Goal, ImageName, Level, PinnedImages, RunSpec, SpecVersion};
 use crate::state::{ClusterState, InstanceRow};
 
 /// For a configuration that resolves its tags. `None` if it has none, or the cluster cannot store digests yet.
-pub(super) fn unresolved(state: &ClusterState, spec: &RunSpec) -> Option<PinnedImages> {
+fn unresolved(state: &ClusterState, spec: &RunSpec) -> Option<PinnedImages> {
     let has_tag = |image: &str| ImageName::parse(image).is_some_and(|name| name.digest.is_none());
     let has_tags = spec.images().any(|docker| has_tag(&docker.image));
     (has_tags && state.level() >= Level::V0_2).then(PinnedImages::default)
+}
+
+/// For an edited or restarted configuration, which resolves its tags unless it has `keepImage`.
+pub(super) fn kept_or_unresolved(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<PinnedImages> {
+    let mut pinned = unresolved(state, spec)?;
+    let row = state.apps.get(app).filter(|_| spec.upgrade.options.keeps_image());
+    // The current version comes last and wins. It may have a mistyped name that never ran.
+    let versions = row.into_iter().flat_map(|row| row.last_good.into_iter().chain([row.version]));
+    for earlier in versions.filter_map(|version| state.versions.get(&(app.clone(), version))) {
+        let asks_for_pull =
+            spec.labels.get(PULLED_LABEL).is_some_and(|it| earlier.spec.labels.get(PULLED_LABEL) != Some(it));
+        if !asks_for_pull && let Some(known) = state.pinned_images(earlier) {
+            pinned.digests.extend(known.digests.clone());
+        }
+    }
+    pinned
+        .digests
+        .retain(|image, _| spec.images().any(|docker| docker.image == *image && !docker.force_pull));
+    Some(pinned)
 }
 
 /// For a configuration that runs the images of the earlier configuration `config` again.

@@ -35,8 +35,17 @@ fn describe(state: &ClusterState, app: &AppId, agent: Option<&AgentId>) -> Optio
         running: state.app_instances(app).filter(|row| row.is_live()).count(),
         warnings: DataWarnings {
             on_move: data.move_warning(),
-            on_restart: data.restart_warning(),
+            on_restart: data.restart_warning().map(|warning| warning + kept_image_note(state, app)),
             on_scale_up: data.scaling_warning(spec.instances, u32::MAX),
         },
     })
+}
+
+fn kept_image_note(state: &ClusterState, app: &AppId) -> &'static str {
+    let is_kept = state.current(app).is_some_and(|current| {
+        current.spec.upgrade.options.keeps_image()
+            && current.spec.images().all(|docker| !docker.force_pull)
+            && state.pinned_images(current).is_some_and(|pinned| !pinned.digests.is_empty())
+    });
+    if is_kept { "; it keeps its image, and 'platformd deploy --pull' follows a moved tag" } else { "" }
 }

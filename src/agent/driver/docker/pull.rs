@@ -340,7 +340,8 @@ fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_b
     } else if mentions(&["no space left"]) {
         "free space on Docker's disk".to_owned()
     } else if image.contains('@') && mentions(&["manifest unknown"]) {
-        "the registry no longer has this digest; a restart of the app resolves its tag again".to_owned()
+        "the registry no longer has this digest; a restart of the app resolves its tag again, or with keepImage \
+         'deploy --pull'".to_owned()
     } else {
         helper_error
             .unwrap_or_else(|| "check its name; a private image needs 'platformd registry login'".to_owned())

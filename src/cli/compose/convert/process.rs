@@ -4,11 +4,9 @@ use serde_json::json;
 
 use super::draft::Draft;
 use super::field::Field;
+use platformd_core::domain::image::PULLED_LABEL;
 use platformd_core::domain::like::ENTRYPOINT_ARGS_LABEL;
 use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, secret_name};
-
-/// Has the digest for which `--pull` has last upgraded the app. Its change makes a new version.
-const PULLED_LABEL: &str = "compose.pulled";
 
 /// Variables with one of these in their names become secrets.
 const SECRET_WORDS: [&str; 4] = ["PASS", "SECRET", "TOKEN", "KEY"];
