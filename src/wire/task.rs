@@ -210,6 +210,7 @@ mod tests {
             relocation_reason: None,
             has_volumes: false,
             is_finished: false,
+            has_failed: false,
         }
     }
 

@@ -131,7 +131,11 @@ fn last_failed_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a Task
 
 /// Tasks that have started, oldest first. Those of instances that have done their work are always included.
 fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<TaskId> {
-    let rows = state.app_instances(app).filter(|row| with_ended || row.is_live() || row.is_finished);
+    // After a rollback, the output of an earlier success would hide that of the failure.
+    let has_failed = state.apps.get(app).is_some_and(|row| row.has_failed_run);
+    let rows = state
+        .app_instances(app)
+        .filter(|row| with_ended || row.is_live() || row.has_failed || (row.is_finished && !has_failed));
     let has_started = |state| !matches!(state, TaskState::Staging | TaskState::Starting);
     let tasks = rows.filter_map(|row| row.task.as_ref());
     let mut tasks: Vec<_> = tasks.filter(|task| has_started(task.status.state)).collect();

@@ -13,6 +13,7 @@ use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, count_of, format_table, join};
 use crate::output::{now, print};
 use crate::{ExitError, OutputFormat};
+use platformd_core::api_types::apps::AppStatus;
 use platformd_core::domain::Timestamp;
 
 /// Maximum number of a project's apps whose host names are listed.
@@ -139,7 +140,10 @@ pub(crate) fn format_instances(
     } else if app.instances == 0 {
         output.push_str(&format!("{id} is stopped; 'platformd start {id}' starts it\n"));
     }
-    if found.has_finished() {
+    let has_failed = summary.status == AppStatus::Failed;
+    if has_failed {
+        output.push_str(&format!("The last run of {id} has failed; 'platformd logs {id}' shows its output, and the next deploy repeats it\n"));
+    } else if found.has_finished() {
         output.push_str(&format!("{id} has finished; 'platformd restart {id}' runs it again\n"));
     }
     if !summary.not_listening_tasks.is_empty() {
@@ -156,7 +160,7 @@ pub(crate) fn format_instances(
     }
     let live = app.tasks.iter().filter(|task| task.is_live()).count();
     let pending = app.instances.saturating_sub(live + unknown + summary.finished);
-    if pending > 0 {
+    if pending > 0 && !has_failed {
         let instances = count_of(pending, "instance");
         output.push_str(&format!("{instances} pending; 'platformd explain {id}' says why\n"));
     }

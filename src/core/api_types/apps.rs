@@ -41,6 +41,8 @@ pub struct AppSummary {
 pub enum AppStatus {
     /// Tasks run that a restored state does not know.
     Differs,
+    /// The latest run of an app with `maxAttempts` has failed or was aborted, and none follows.
+    Failed,
     Failing,
     Deploying,
     Stopped,
@@ -63,6 +65,7 @@ impl AppStatus {
             Self::Failing => "failing",
             Self::Deploying => "deploying",
             Self::Stopped => "stopped",
+            Self::Failed => "failed",
             Self::Unhealthy => "unhealthy",
             Self::Pending => "pending",
             Self::Running => "running",

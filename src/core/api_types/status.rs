@@ -150,6 +150,8 @@ problem_codes! {
     /// Clearly more requests fail than before the app's latest upgrade.
     UpgradeErrors = "upgrade_errors",
     UpgradeRolledBack = "upgrade_rolled_back",
+    /// A migration or a start that no deadline stops takes long.
+    LongDataWork = "long_data_work",
     /// All instances share one host, although one fits on another.
     AppOnOneHost = "app_on_one_host",
     /// The release of the brake starts or stops tasks of the app.

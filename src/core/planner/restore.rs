@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::every_agent::fit_to_agents;
+use super::migrations::{blocked_apps, final_failure};
 use super::rollback::NewIds;
 use super::rollout::rollout_counts;
 use super::{SpecSource, change_app, next_version, plan_deployment};
-use crate::domain::{Action, AppData, AppId, AppVersion, Level, Plan, SpecVersion, Step, Timestamp};
+use crate::domain::Sorting as _;
+use crate::domain::{
+    Action, ActionKind, AppData, AppId, AppVersion, Level, Plan, RunSpec, SpecVersion, Step, Timestamp,
+};
 use crate::state::{AppChange, ClusterState, Command, DeploymentRow, GroupChanges, StartDeployment};
 
 /// The reason of a rollback names at most so many apps that stay.
@@ -32,7 +36,8 @@ fn last_good<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &
     (earlier.last_config_change != state.current(app)?.last_config_change).then_some((good, &**earlier))
 }
 
-/// `None` if the app that has failed cannot be rolled back.
+/// `None` if the app that has failed cannot be rolled back. A migration without further attempts ends its deployment even
+/// then, and keeps its version.
 pub(super) fn roll_back(
     state: &ClusterState,
     failed: &DeploymentRow,
@@ -41,10 +46,15 @@ pub(super) fn roll_back(
     ids: &mut dyn NewIds,
     now: Timestamp,
 ) -> Option<Command> {
-    rollback_target(state, failed, app)?;
     let version = next_version(state, now);
-    let (change, mut actions) = restore(state, app, version)?;
-    let (mut changes, mut kept) = (vec![change], Vec::new());
+    let (mut changes, mut actions) = if rollback_target(state, failed, app).is_some() {
+        restore(state, app, version).map(|(change, actions)| (vec![change], actions))?
+    } else {
+        final_failure(state, app)?;
+        // The action does nothing, but lets this deployment replace the failed one.
+        (Vec::new(), vec![action(app, ActionKind::Start)])
+    };
+    let mut kept = Vec::new();
     let changed: BTreeSet<&AppId> = failed.changes.iter().map(|change| &change.app).collect();
     let mut continued: BTreeSet<&AppId> = failed.actions().map(|action| &action.app).collect();
     continued.remove(app);
@@ -66,7 +76,24 @@ pub(super) fn roll_back(
             }
         }
     }
-    let mut reason = if changed.len() > 1 { format!("{app} failed: {reason}") } else { reason.to_owned() };
+    for other in blocked_apps(state, failed, &continued) {
+        if changes.iter().all(|change| change.app != *other)
+            && other != app
+            && let Some(change) = keep_stopped(state, other, version)
+        {
+            continued.remove(other);
+            changes.push(change);
+            actions.push(action(other, ActionKind::Scale));
+            kept.push(format!("; {other} is not started, since it waits for a migration"));
+        }
+    }
+    // `DeploymentRow::touches` searches them by app.
+    actions.order_by_key(|action| action.app.clone());
+    let mut reason = if changed.iter().any(|other| *other != app) {
+        format!("{app} failed: {reason}")
+    } else {
+        reason.to_owned()
+    };
     let unnamed = kept.len().saturating_sub(NAMED_MAX);
     reason.extend(kept.into_iter().take(NAMED_MAX));
     reason.extend((unnamed > 0).then(|| format!("; so do {unnamed} other apps")));
@@ -93,6 +120,19 @@ pub(super) fn roll_back(
     })
 }
 
+fn action(app: &AppId, kind: ActionKind) -> Action {
+    Action { app: app.clone(), kind, tasks_to_kill: Vec::new() }
+}
+
+/// Without its deployment, an app would get its instances at once. `None` if it has some already, or is to have none.
+fn keep_stopped(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<AppChange> {
+    let current = state.current(app).filter(|_| !state.app_instances(app).any(|row| row.is_counted()))?;
+    let mut spec = RunSpec { instances: 0, ..current.spec.clone() };
+    // Such an app cannot be scaled. The next deployment brings its placement back.
+    spec.placement.take_if(|_| current.spec.is_on_every_agent());
+    change_app(state, app, spec, version, SpecSource::Edited)
+}
+
 /// Why an app that has not failed is not rolled back with the others.
 fn reason_to_keep(
     state: &ClusterState,
@@ -103,6 +143,9 @@ fn reason_to_keep(
     let spec = &state.current(app)?.spec;
     if !spec.upgrade.options.has_auto_rollback() {
         return Some("it has autoRollback: false");
+    }
+    if state.data_work_since(app).is_some() {
+        return Some("it may be changing data");
     }
     let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
     let was_ready = is_upgraded

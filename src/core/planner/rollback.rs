@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Intent;
 use super::advance::advance;
+use super::migrations::{final_failure, remaining_apps};
 use super::restore::roll_back;
 use super::rollout::rollout_counts;
 use super::unready::unready_reason;
@@ -50,7 +51,10 @@ pub fn advance_deployments(
             failed_requests(app).map_or(Ok(due), |rates| Err(rates.to_string()))
         };
         let mut deadline = None;
-        let mut rollback = None;
+        // A migration also fails at its first deployment, which is no upgrade.
+        let mut rollback = remaining_apps(deployment)
+            .filter(|_| !deployment.is_rollback)
+            .find_map(|app| roll_back(state, deployment, app, &final_failure(state, app)?, ids, now));
         for app in deployment.plan.upgraded_apps() {
             match failure(app) {
                 Ok(due) => deadline = deadline.into_iter().chain(due).min(),
@@ -140,7 +144,11 @@ pub fn rollout_failure(
     let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return Ok(None) };
     let Some(rollout) = &row.rollout else { return Ok(None) };
     let target = current.spec.instances;
-    if failures_of_version(state, row, rollout, target, now) >= target.max(FAILURES_MIN) {
+    if state.data_work_since(app).is_some() {
+        return Ok(None);
+    }
+    let attempts = current.spec.max_attempts().unwrap_or(1).saturating_mul(target);
+    if failures_of_version(state, row, rollout, target, now) >= attempts.max(FAILURES_MIN) {
         let last = row.last_failure.as_ref().filter(|failure| failure.version >= current.last_config_change);
         let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));

@@ -28,8 +28,10 @@ impl UnhealthyInstances {
         target: u32,
         now: Timestamp,
     ) {
-        let tasks = app_instances.counted.iter().filter_map(|row| row.task.as_ref());
-        let failed = tasks.filter(|task| has_failed(task));
+        let failed = app_instances
+            .counted
+            .iter()
+            .filter_map(|row| row.task.as_ref().filter(|task| has_failed(task) && !state.has_data_work(row)));
         let (mut served, never_ready): (Vec<&TaskRow>, Vec<&TaskRow>) =
             failed.partition(|task| task.ready_at.is_some());
         // Tasks that were never ready have no traffic, so all of them can stop at once.

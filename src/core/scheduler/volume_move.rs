@@ -42,7 +42,7 @@ pub fn check_move_target(
         if !target.capabilities().includes(requirements.capabilities) {
             return Err(format!("agent {host} cannot run {app}; 'platformd doctor' on its machine says why"));
         }
-        let count = own().filter(|row| row.is_counted() && !row.is_finished).count();
+        let count = own().filter(|row| row.is_counted() && !row.is_finished && !row.has_failed).count();
         if count == 0 {
             needed.disk = needed.disk.plus(version.spec.volume_size());
             continue;

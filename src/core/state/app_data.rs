@@ -53,7 +53,9 @@ impl ClusterState {
     pub fn needs_data(&self, data: &DataLocation<'_>) -> bool {
         match data.volume.filter(|_| data.kind == DataKind::InstanceVolumes) {
             Some(id) => self.instances.get(id).is_some_and(|row| row.is_counted()),
-            None => self.app_instances(data.app).any(|row| row.is_counted() && !row.is_finished),
+            None => self
+                .app_instances(data.app)
+                .any(|row| row.is_counted() && !row.is_finished && !row.has_failed),
         }
     }
 }

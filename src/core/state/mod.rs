@@ -12,6 +12,7 @@ pub mod certificates;
 mod cluster_state;
 pub mod codec;
 pub mod command;
+mod data_work;
 mod datacenters;
 pub mod digest;
 pub mod event;

@@ -150,9 +150,16 @@ fn compact(
         relocation_reason,
         has_volumes,
         is_finished,
+        has_failed,
     } = row;
     let uuid = id.uuid(app)?;
-    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes || *is_finished {
+    if *goal != Goal::Running
+        || *expunged
+        || relocation_reason.is_some()
+        || *has_volumes
+        || *is_finished
+        || *has_failed
+    {
         return None;
     }
     let task = match task {
@@ -352,6 +359,7 @@ impl Unpacker {
             relocation_reason: None,
             has_volumes: false,
             is_finished: false,
+            has_failed: false,
         })
     }
 

@@ -175,6 +175,9 @@ pub struct AppRow {
     /// From `SetAutoscaling`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<AutoscalePolicy>,
+    /// The latest run of an app with `maxAttempts` has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_run: bool,
 }
 
 /// Backoff of one app after failures.
@@ -236,6 +239,9 @@ pub struct InstanceRow {
     /// Its task has exited with 0, and its app has a `completion` (`RecordStatuses`). It still counts, and gets no other task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_finished: bool,
+    /// Its tasks have used up `maxAttempts` (`RecordStatuses`). It still counts, and gets no other task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -295,6 +301,7 @@ impl InstanceRow {
         self.goal == Goal::Running
             && !self.expunged
             && !self.is_finished
+            && !self.has_failed
             && self.task.as_ref().is_none_or(|task| task.status.state.is_terminal())
     }
 

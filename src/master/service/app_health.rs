@@ -88,8 +88,15 @@ fn health<'a>(
     let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
     let is_failing = desired > current_finished
         && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
+    let has_failed = (row.has_failed_run || instances.iter().any(|it| it.has_failed))
+        && desired > 0
+        && current.is_migration()
+        && deploying_since.is_none()
+        && !instances.iter().any(|it| it.is_live() || it.is_pending());
+    let failure = failure.or(row.last_failure.as_ref().filter(|_| has_failed));
     let status = match () {
         () if unknown_tasks > 0 => AppStatus::Differs,
+        () if has_failed => AppStatus::Failed,
         () if is_failing => AppStatus::Failing,
         () if deploying_since.is_some() => AppStatus::Deploying,
         () if desired == 0 && running == 0 => AppStatus::Stopped,
@@ -109,7 +116,7 @@ fn health<'a>(
         _ if desired > 0 && current_finished >= desired => (None, None),
         // The brake names the number of agents that it waits for.
         _ if !unconfirmed.is_empty() => (None, None),
-        AppStatus::Failing => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
+        AppStatus::Failing | AppStatus::Failed => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
         _ if has(InstanceState::Unhealthy) => (Some(ProblemCode::AppUnhealthy), None),
         _ if pending_since.is_some() && (is_short || deploying_since.is_some()) => {
             (Some(ProblemCode::AppPending), pending_since)

@@ -227,7 +227,14 @@ pub(super) fn plan(
         planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
         targets.push((app.clone(), Some((spec, is_replaced))));
     }
-    super::projects::repeat_steps(access, state, &released, version, &mut targets, &mut planned.changes);
+    super::projects::repeat_steps(
+        access,
+        state,
+        (&edits.apps, &released),
+        version,
+        &mut targets,
+        &mut planned.changes,
+    );
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;

@@ -7,7 +7,7 @@ use platformd_core::domain::{
     Access, AppId, AppVersion, Completion, DeploymentId, Level, Object, RunSpec, SpecVersion,
     VOLUME_PATHS_MAX, Violation, VolumeStatus,
 };
-use platformd_core::planner::{SpecSource, TargetApp, change_app};
+use platformd_core::planner::{Edit, SpecSource, TargetApp, change_app, migrations_to_retry};
 use platformd_core::state::{AppChange, ClusterState, Command};
 
 /// Maximum number of directories that one request records. It includes those that no app mounts any more.
@@ -16,11 +16,12 @@ const RECORDED_DIRECTORIES_MAX: usize = 256;
 /// Source: `NAME_MAX` of Linux, which also limits the names of Docker's volumes.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Lets the apps that must end run again before the `released` apps of their project that depend on them.
+/// Lets the apps that must end run again before the `released` apps of their project that depend on them, and
+/// retries those that have failed.
 pub(super) fn repeat_steps(
     access: &Access,
     state: &ClusterState,
-    released: &[AppId],
+    (edits, released): (&[(AppId, Edit)], &[AppId]),
     version: SpecVersion,
     targets: &mut Vec<(AppId, TargetApp)>,
     changes: &mut Vec<AppChange>,
@@ -36,6 +37,7 @@ pub(super) fn repeat_steps(
         dependencies
             .filter(|it| it.spec.completion == Some(Completion::Required) && it.app.parent() == app.parent())
     });
+    let steps = steps.chain(migrations_to_retry(state, edits));
     let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
     for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
     {

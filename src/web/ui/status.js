@@ -18,6 +18,7 @@ export const INSTANCE_STATES = {
 /** By urgency. The shape is one of those in index.html. */
 export const APP_STATES = {
   failing: { label: 'Failing', shape: 'unhealthy', rank: 0 },
+  failed: { label: 'Failed', shape: 'unhealthy', rank: 0 },
   unhealthy: { label: 'Unhealthy', shape: 'unhealthy', rank: 1 },
   errors: { label: 'Requests fail', shape: 'unhealthy', rank: 1 },
   pending: { label: 'Pending', shape: 'pending', rank: 2 },
@@ -54,6 +55,7 @@ export function summarizeApp(app, { placed, queued, deployment, failed, problems
 export function describeState({ state, counts, instances, deployment, unknown }) {
   if (state === 'differs') return `${unknown} running outside the restored state`;
   if (state === 'failing') return 'keeps crashing';
+  if (state === 'failed') return 'its last run has failed';
   if (state === 'errors') return 'requests fail';
   if (state === 'deploying') return deployment?.old?.instances.length ? `deploying, ${formatPercent(deployment.new.share)} moved` : 'deploying';
   if (state === 'stopped') return 'scaled to 0';

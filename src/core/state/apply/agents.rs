@@ -182,6 +182,8 @@ pub(super) fn drain(
     super::frameworks::drain(state, agent, record);
     // Instances with persistent volumes stay with their data.
     let moving = state.live_instances_on(agent).filter(|row| !state.stays_with_data(row));
+    // A replacement would repeat the work of a migration.
+    let moving = moving.filter(|row| state.max_attempts(row).is_none());
     for id in moving.map(|row| row.id.clone()).collect::<Vec<_>>() {
         if let Some(row) = state.instances.get_mut(&id).filter(|row| row.goal == Goal::Running) {
             row.relocation_reason.get_or_insert_with(|| "its agent is draining".to_owned());

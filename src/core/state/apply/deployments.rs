@@ -258,6 +258,7 @@ fn record_change(
             last_good: None,
             unsuccessful: Vec::new(),
             autoscaling: None,
+            has_failed_run: false,
         });
         row.version = version;
         row.deployment = Some(start.id.clone());

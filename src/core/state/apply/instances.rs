@@ -58,6 +58,7 @@ pub(super) fn insert_pending(
         relocation_reason: None,
         has_volumes: false,
         is_finished: is_run_before(state, owner),
+        has_failed: false,
     };
     record.instance_event(&row, InstanceChange::Created);
     state.instances.insert(id.clone(), row);
@@ -248,7 +249,9 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
             let is_desired = row.goal == Goal::Running && !row.expunged && row.owner().can_relocate();
-            let can_leave = row.relocation_reason.is_none() && !state.stays_with_data(row);
+            let can_leave = row.relocation_reason.is_none()
+                && !state.stays_with_data(row)
+                && state.max_attempts(row).is_none();
             row.is_live() && is_reachable && is_desired && can_leave
         };
         if !state.instances.get(id).is_some_and(|row| can_relocate(row)) {

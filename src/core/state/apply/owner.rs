@@ -25,16 +25,40 @@ pub(super) fn record_task_end(
             if let Some(row) = state.instances.get_mut(&row.id) {
                 row.is_finished = true;
             }
+            if let Some(app) = state.apps.get_mut(&row.app) {
+                app.has_failed_run = false;
+            }
             super::rollouts::record_progress(state, &row.app);
             is_desired
         }
         Owner::App(_) => {
             tasks::record_end_in_app(state, row, task);
+            record_failed_run(state, row, task);
             is_desired
         }
         Owner::Run(_) => is_desired && jobs::record_task_end(state, row, record),
         // The framework decides whether to launch another one.
         Owner::Framework(_) => false,
+    }
+}
+
+/// A task that never started has changed no data, and one that a user has stopped starts again like any other.
+fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
+    let has_run = task.started_at.is_some() || task.status.exit.is_some();
+    let Some(max_attempts) = state.max_attempts(row).filter(|_| has_run) else { return };
+    let is_superseded = state.app_instances(&row.app).any(|other| {
+        other.is_finished
+            && other.version > row.version
+            && other.task.as_ref().is_some_and(|later| later.staged_at > task.staged_at)
+    });
+    if !is_superseded && let Some(app) = state.apps.get_mut(&row.app) {
+        app.has_failed_run = true;
+    }
+    // Otherwise a long run would leave no time for the next attempt.
+    super::rollouts::record_progress(state, &row.app);
+    let is_failure = !task.is_stopping() || task.failed_check().is_some();
+    if is_failure && let Some(row) = state.instances.get_mut(&row.id) {
+        row.has_failed = task.attempt >= max_attempts;
     }
 }
 

@@ -205,10 +205,12 @@ fn release(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
     if state.recoveries.held_apps.remove(app).is_none() || !is_migration {
         return;
     }
-    let finished = state.app_instances(app).filter(|row| row.is_finished && !state.awaits_upgrade(row));
+    let finished = state
+        .app_instances(app)
+        .filter(|row| (row.is_finished || row.has_failed) && !state.awaits_upgrade(row));
     for id in finished.map(|row| row.id.clone()).collect::<Vec<_>>() {
         let Some(row) = state.instances.get_mut(&id) else { continue };
-        (row.is_finished, row.pending_since) = (false, state.now);
+        (row.is_finished, row.has_failed, row.pending_since) = (false, false, state.now);
         record.instance_event(row, InstanceChange::ReturnedToService);
         state.update_role_usage(&id);
     }

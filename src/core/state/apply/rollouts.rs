@@ -28,7 +28,7 @@ pub(super) fn adopt_instances(
     let desired_count = usize::try_from(current.spec.instances).unwrap_or(usize::MAX);
     let (desired, other): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state
         .app_instances(app)
-        .filter(|row| state.config_of(row) == Some(config))
+        .filter(|row| state.config_of(row) == Some(config) && !row.has_failed)
         .partition(|row| row.goal == Goal::Running);
     let missing = desired_count.saturating_sub(desired.iter().filter(|row| row.is_counted()).count());
     let draining = other.into_iter().filter(|row| state.can_stay(row)).take(missing);

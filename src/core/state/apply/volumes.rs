@@ -202,5 +202,6 @@ fn detached_instance(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> 
         relocation_reason: None,
         has_volumes: true,
         is_finished: false,
+        has_failed: false,
     })
 }

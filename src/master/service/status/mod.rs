@@ -133,6 +133,7 @@ fn status(
         app_problem(state, app, &explain(state, app.app, ineligible_agents, now, facts.strategy)?, now)
     }));
     status.problems.extend(notices::rolled_back_upgrades(state, now));
+    status.problems.extend(notices::long_data_work(state, now));
     status.problems.extend(notices::failing_jobs(state, now));
     status.problems.extend(notices::agents_failing_starts(state, now));
     status.problems.extend(other_problems(state, facts, local_time));

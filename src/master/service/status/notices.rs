@@ -134,7 +134,9 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
         let (app, id) = (&ended.deployment.changes.first()?.app, ended.replaced_by.as_ref()?);
         let has_ended = || state.ended_deployments.values().map(|it| &it.deployment).find(|it| it.id == *id);
         let rollback = state.deployments.get(id).map(|row| &**row).or_else(has_ended)?;
-        if state.current(app)?.last_config_change > rollback.version
+        // A migration without an earlier version ends its deployment, and is then listed as failing.
+        if state.restored_apps(rollback).next().is_none()
+            || state.current(app)?.last_config_change > rollback.version
             || now.since(ended.at) > FAILURE_SHOWN_FOR
         {
             return None;
@@ -145,6 +147,15 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
     };
     let notices: Vec<Problem> = state.ended_deployments.values().filter_map(|ended| notice(ended)).collect();
     notices.into_iter().rev().take(NOTICES_MAX).collect()
+}
+
+pub(super) fn long_data_work(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let notices = state.apps.iter().filter_map(|(app, _)| {
+        let message = state.describe_long_work(app, now)?;
+        let problem = Problem::new(ProblemCode::LongDataWork, Subject::App(app.to_string()), message);
+        Some(Problem { since: state.data_work_since(app).map(|at| at.to_string()), ..problem })
+    });
+    notices.take(NOTICES_MAX).collect()
 }
 
 pub(super) fn apps_on_one_host(

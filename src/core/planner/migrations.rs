@@ -1,0 +1,81 @@
+//! What follows when an app with `maxAttempts`, such as a migration, fails.
+
+use std::collections::BTreeSet;
+
+use super::Edit;
+use crate::domain::group::is_in_group;
+use crate::domain::{AppId, AppVersion};
+use crate::state::{ClusterState, DeploymentRow};
+
+/// The apps of the steps that are not finished, in their order.
+pub(super) fn remaining_apps(deployment: &DeploymentRow) -> impl Iterator<Item = &AppId> {
+    let steps = deployment.plan.steps.iter().skip(deployment.steps_done as usize);
+    steps.flat_map(|step| &step.actions).map(|action| &action.app)
+}
+
+/// Why the current configuration of an app gets no further attempt.
+pub(super) fn final_failure(state: &ClusterState, app: &AppId) -> Option<String> {
+    state.apps.get(app).filter(|row| row.last_failure.is_some() || row.has_failed_run)?;
+    state.current(app).filter(|current| current.is_migration() && current.spec.instances > 0)?;
+    let row = state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?;
+    let task = row.task.as_ref()?;
+    Some(format!(
+        "its run on {} failed, and is repeated only by the next deploy: {}",
+        task.hostname, task.status.message
+    ))
+}
+
+/// The apps of a failed deployment that wait, also through others, for a migration that is not among the `continued` apps.
+pub(super) fn blocked_apps<'a>(
+    state: &'a ClusterState,
+    failed: &'a DeploymentRow,
+    continued: &BTreeSet<&AppId>,
+) -> BTreeSet<&'a AppId> {
+    let is_given_up = |app: &&AppId| {
+        !continued.contains(app) && state.current(app).is_some_and(|it| it.spec.max_attempts().is_some())
+    };
+    let (mut next, mut blocked) =
+        (Vec::from_iter(remaining_apps(failed).filter(is_given_up)), BTreeSet::new());
+    while let Some(awaited) = next.pop() {
+        let is_awaited = |id: &String| id == awaited.as_str() || is_in_group(awaited.as_str(), id);
+        // The chain may lead through unchanged apps of the project.
+        for app in remaining_apps(failed).chain(state.apps_in_group(awaited.parent())) {
+            if state.current(app).is_some_and(|it| it.spec.dependencies.iter().any(is_awaited))
+                && blocked.insert(app)
+            {
+                next.push(app);
+            }
+        }
+    }
+    remaining_apps(failed).filter(|app| blocked.contains(app)).collect()
+}
+
+/// The failed migrations that run again with these edits: those that are deployed again, and those for which an app waits
+/// that is started.
+pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)]) -> Vec<&'a AppVersion> {
+    let mut retried = Vec::new();
+    for (app, edit) in edits {
+        let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { continue };
+        let (instances, is_deployed) = match edit {
+            Edit::Put(spec) | Edit::Update { spec, .. } => (spec.instances, true),
+            Edit::Redefine { images_of: None, .. } => (current.spec.instances, true),
+            Edit::Scale(instances) => (*instances, false),
+            _ => continue,
+        };
+        // After a rollback the app has its earlier version, which must not run unless it is deployed.
+        let has_failed = |app| state.app_instances(app).any(|row| row.has_failed);
+        if instances > 0
+            && current.is_migration()
+            && ((is_deployed && row.has_failed_run) || has_failed(&row.id))
+        {
+            retried.push(current);
+        }
+        if instances > 0 && current.spec.instances == 0 {
+            let awaited = current.spec.dependencies.iter().filter_map(|id| state.apps.key(id.as_str()));
+            retried.extend(awaited.filter(|app| has_failed(app)).filter_map(|app| state.current(app)));
+        }
+    }
+    // A repeated request follows the attempt that is running.
+    retried.retain(|it| state.app_deployments(&it.app).all(|deployment| deployment.is_rollback));
+    retried
+}

@@ -1,0 +1,85 @@
+//! Work on data that must be neither repeated nor interrupted: migrations, and starts that may be filling a volume.
+
+use std::time::Duration;
+
+use super::{ClusterState, DeploymentRow, InstanceRow};
+use crate::domain::{AppData, AppId, Completion, RunSpec, TaskState, Timestamp};
+
+/// Work that takes longer is reported.
+const LONG_WORK: Duration = Duration::from_secs(60);
+
+impl ClusterState {
+    /// An instance keeps its version when only options of upgrades change, but follows the new ones.
+    fn effective_spec(&self, row: &InstanceRow) -> Option<&RunSpec> {
+        let current = self.current(&row.app).filter(|current| row.version >= current.last_config_change);
+        current.or_else(|| self.app_version_of(row)).map(|version| &version.spec)
+    }
+
+    pub fn max_attempts(&self, row: &InstanceRow) -> Option<u32> {
+        self.effective_spec(row)?.max_attempts()
+    }
+
+    /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.
+    pub fn restored_apps<'a>(&'a self, rollback: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
+        rollback.changes.iter().map(|change| &change.app).filter(|app| {
+            let version = self.versions.get(&((*app).clone(), rollback.version));
+            version.is_none_or(|it| it.last_config_change == rollback.version)
+        })
+    }
+
+    /// Whether `waitForDataWork` protects an instance from deadlines and health checks.
+    pub fn has_data_work(&self, row: &InstanceRow) -> bool {
+        let spec = self.effective_spec(row).filter(|spec| spec.upgrade.options.waits_for_data_work());
+        let Some((spec, task)) = spec.zip(row.task.as_ref()) else { return false };
+        let is_starting = task.ready_at.is_none() && !spec.health_checks.is_empty();
+        spec.completion == Some(Completion::Required)
+            || (is_starting
+                && spec.data().is_some_and(AppData::is_written)
+                && !self.upgrades_known_data(row, spec))
+    }
+
+    /// Whether the instance replaces a version that has worked with the same directories. At any other start they may be
+    /// empty. Their content would not tell: a directory for uploads can stay empty through many releases.
+    fn upgrades_known_data(&self, row: &InstanceRow, spec: &RunSpec) -> bool {
+        let app = self.apps.get(&row.app).filter(|app| app.rollout.is_some() && !self.is_outdated(row));
+        let earlier = app.and_then(|app| self.versions.get(&(app.id.clone(), app.last_good?)));
+        earlier.is_some_and(|earlier| {
+            let is_known = |directory| earlier.spec.written_directories().any(|it| it == directory);
+            earlier.spec.instances > 0 && spec.written_directories().all(is_known)
+        })
+    }
+
+    /// Since when a protected instance of the current configuration has been running.
+    pub fn data_work_since(&self, app: &AppId) -> Option<Timestamp> {
+        self.current(app).filter(|current| current.spec.upgrade.options.waits_for_data_work())?;
+        let rows = self.app_instances(app).filter(|row| !self.is_outdated(row) && self.has_data_work(row));
+        let tasks = rows.filter_map(|row| row.task.as_ref());
+        let running = tasks.filter(|task| task.status.state == TaskState::Running && !task.is_stopping());
+        running.filter_map(|task| task.started_at).min()
+    }
+
+    /// Tells users about work that takes long, and how to abort it.
+    pub fn describe_long_work(&self, app: &AppId, now: Timestamp) -> Option<String> {
+        let time = Some(now.since(self.data_work_since(app)?)).filter(|time| *time >= LONG_WORK)?;
+        let (row, current) = self.apps.get(app).zip(self.current(app))?;
+        let what = if current.is_migration() { "running" } else { "starting" };
+        // Stopping only this app would start those that wait for it.
+        let is_in_release =
+            self.app_deployments(app).next().is_some() && current.spec.name_in_project(app).is_some();
+        let subject = if is_in_release { app.parent() } else { app.as_str() };
+        let can_go_back = match is_in_release {
+            true => self.apps_in_group(subject).filter_map(|it| self.apps.get(it)).any(|it| {
+                it.last_good
+                    .and_then(|good| self.versions.get(&(it.id.clone(), good)))
+                    .is_some_and(|good| good.spec.instances > 0)
+            }),
+            false => row.rollout.is_some() && row.last_good.is_some(),
+        };
+        let abort = if can_go_back { "rollback" } else { "stop --force" };
+        Some(format!(
+            "has been {what} for {} min, and no deadline stops it, since it may be changing data; 'platformd logs {app}' \
+             shows its output, and 'platformd {abort} {subject}' aborts it",
+            time.as_secs() / 60
+        ))
+    }
+}
