@@ -379,6 +379,11 @@ impl AgentCore {
                 }
             }
             FromMaster::RemoveVolumes { .. } => {} // An older leader names every volume that its state lacks.
+            FromMaster::PullImages { fence, pull } => {
+                if self.accept_fence(&fence, batch) {
+                    batch.act(Effect::PullImages(pull));
+                }
+            }
             FromMaster::RemoveImages { fence, images } => {
                 if self.accept_fence(&fence, batch) {
                     batch.act(Effect::RemoveImages(images));

@@ -397,6 +397,7 @@ impl EventLoop {
                 self.operations.list();
                 self.list_volumes();
             }
+            Effect::PullImages(pull) => self.operations.pull_images(pull),
             Effect::RemoveImages(images) => self.operations.remove_images(images),
             Effect::ExpireImageVolumes { epoch, statuses } => {
                 if let Some(store) = self.operations.image_volumes() {

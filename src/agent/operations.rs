@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::AgentDependencies;
 use super::checks::check_target::{CheckContext, CheckTarget, TaskNetwork};
@@ -29,11 +29,12 @@ use super::volume_holds::VolumeHolds;
 use super::{HostProxy, PortProbe, VolumeManager};
 use platformd_base::env;
 use platformd_base::telemetry::RuntimeMetrics;
+use platformd_core::domain::image::{ImageDigests, PullResult};
 use platformd_core::domain::{
-    FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, TaskId, TaskLaunch,
-    UnusedImage, VolumeAction,
+    FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, SpecVersion, TaskId,
+    TaskLaunch, UnusedImage, VolumeAction,
 };
-use platformd_core::protocol::ImageReport;
+use platformd_core::protocol::{ImagePull, ImageReport};
 
 /// Maximum number of concurrent starts. More would only slow down the container runtime.
 const STARTS_MAX: usize = 32;
@@ -69,6 +70,8 @@ pub(super) struct Operations {
     running: JoinSet<()>,
     checks: BTreeMap<TaskId, Vec<AbortHandle>>,
     start_cancellations: BTreeMap<TaskId, CancellationToken>,
+    /// The pull for the successor of each task. Dropping an entry cancels it.
+    pulls: BTreeMap<TaskId, (SpecVersion, AbortHandle, DropGuard)>,
     start_permits: Arc<Semaphore>,
     stop_permits: Arc<Semaphore>,
     probe_permits: Arc<Semaphore>,
@@ -96,6 +99,7 @@ impl Operations {
             running: JoinSet::new(),
             checks: BTreeMap::new(),
             start_cancellations: BTreeMap::new(),
+            pulls: BTreeMap::new(),
             start_permits: Arc::new(Semaphore::new(STARTS_MAX)),
             stop_permits: Arc::new(Semaphore::new(STOPS_MAX)),
             probe_permits: Arc::new(Semaphore::new(PROBES_MAX)),
@@ -312,6 +316,28 @@ impl Operations {
                 }
             }
         });
+    }
+
+    /// Does nothing while the same pull is running.
+    pub(super) fn pull_images(&mut self, ImagePull { task, config, launches }: ImagePull) {
+        self.pulls.retain(|_, (_, operation, _)| !operation.is_finished());
+        if self.pulls.get(&task).is_some_and(|(running, ..)| *running == config) {
+            return;
+        }
+        let (driver, cancellation, key) = (self.driver.clone(), CancellationToken::new(), task.clone());
+        let guard = cancellation.clone().drop_guard();
+        let pull = async move {
+            let mut digests = ImageDigests::new();
+            for launch in launches {
+                let digest = driver.pull(&launch, &cancellation).await.map_err(|error| error.to_string())?;
+                digests.extend(launch.container.map(|container| container.image).zip(digest));
+            }
+            Ok(digests)
+        };
+        let report =
+            move |outcome| Input::ImagesChecked(ImageReport::Pulled(PullResult { task, config, outcome }));
+        let operation = self.spawn(pull.map(report));
+        self.pulls.insert(key, (config, operation, guard));
     }
 
     pub(super) fn image_volumes(&self) -> Option<Arc<dyn ImageVolumeStore>> {

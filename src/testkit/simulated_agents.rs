@@ -13,13 +13,14 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
+use crate::domain::image::PullResult;
 use crate::domain::{
     AgentId, AgentInfo, AttributeValue, Incarnation, Level, PortRanges, Resources, Scalar, TaskId, TaskState,
     TaskStatus, Timestamp, UpdateId,
 };
 use crate::env::{self, Clock, SystemClock};
 use crate::protocol::{
-    Assignment, Fence, FromAgent, FromMaster, IdentityToken, MeasurementPlan, MeasurementReport,
+    Assignment, Fence, FromAgent, FromMaster, IdentityToken, ImageReport, MeasurementPlan, MeasurementReport,
     PROTOCOL_VERSION, Register, StatusUpdate, TaskReport, UsageTotals, can_skip_heartbeat_ack,
     protocol_version,
 };
@@ -269,6 +270,11 @@ impl Agent {
                         }
                         FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
                         FromMaster::Redirect { leader } => return Ok(leader),
+                        FromMaster::PullImages { pull, .. } => {
+                            let outcome = Ok(Default::default());
+                            let result = PullResult { task: pull.task, config: pull.config, outcome };
+                            sender.send(&FromAgent::Images(ImageReport::Pulled(result))).await?;
+                        }
                         FromMaster::Measure(changes) => plan.apply(&changes),
                         FromMaster::Welcome { .. }
                         | FromMaster::ChangeVolumes { .. }

@@ -242,6 +242,7 @@ fn describe(effect: &Effect) -> String {
         Effect::ListTasks => "list".to_owned(),
         Effect::Send(FromAgent::Images(report)) => format!("images {report:?}"),
         Effect::RemoveImages(images) => format!("remove {} images", images.len()),
+        Effect::PullImages(pull) => format!("pull for {}", pull.task),
         Effect::ListVolumes => "list volumes".to_owned(),
         Effect::ChangeVolumes(actions) => format!("change volumes {actions:?}"),
         Effect::Send(FromAgent::UnusedVolumes { instances }) => format!("unused volumes {instances:?}"),

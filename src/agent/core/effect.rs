@@ -169,6 +169,7 @@ pub(crate) enum Effect {
     ChangeVolumes(Vec<(InstanceId, VolumeAction)>),
     /// Deletes unused images while their disk needs space.
     RemoveImages(Vec<UnusedImage>),
+    PullImages(platformd_core::protocol::ImagePull),
     StartHealthChecks {
         task: TaskId,
         /// Each check with its target: the task, or a container of a pod.

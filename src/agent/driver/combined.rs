@@ -184,6 +184,19 @@ impl TaskDriver for CombinedDriver {
         self.containers.as_ref()?.images()
     }
 
+    #[cfg(not(feature = "sim"))]
+    fn pull<'a>(
+        &'a self,
+        launch: &'a TaskLaunch,
+        cancellation: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Option<String>, DriverError>> {
+        async move {
+            let Some((images, inputs)) = self.images().zip(self.inputs.as_ref()) else { return Ok(None) };
+            inputs.pull(&*images, launch, cancellation).await
+        }
+        .boxed()
+    }
+
     fn start<'a>(
         &'a self,
         launch: &'a TaskLaunch,

@@ -1,11 +1,13 @@
 //! What the agent needs from a container runtime that stores images.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
+use super::DriverError;
 use platformd_base::env;
 use platformd_base::transport::Security;
 use platformd_core::domain::image::ImageDetails;
@@ -80,6 +82,14 @@ pub trait ImageStore: Send + Sync + 'static {
 
     /// Only the first call counts.
     fn set_source(&self, source: ImageSource);
+
+    /// See [`super::TaskDriver::pull`]. The inputs of `launch` must be prepared.
+    fn pull<'a>(
+        &'a self,
+        launch: &'a TaskLaunch,
+        sandbox: &'a Path,
+        cancellation: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Option<String>, DriverError>>;
 
     /// The pulls that tasks wait for now.
     fn pulls(&self) -> Vec<PullProgress>;

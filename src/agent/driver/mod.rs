@@ -97,6 +97,15 @@ pub trait TaskDriver: Send + Sync + 'static {
         None
     }
 
+    /// Gets the image of a task without starting it. Returns the digest if it has resolved a tag.
+    fn pull<'a>(
+        &'a self,
+        _launch: &'a TaskLaunch,
+        _cancellation: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Option<String>, DriverError>> {
+        std::future::ready(Ok(None)).boxed()
+    }
+
     /// Starts the task, unless an earlier call has already started it. Once `cancellation` is cancelled, may return
     /// [`DriverError::Unavailable`], whose `had_no_effect` is true if nothing was created.
     fn start<'a>(

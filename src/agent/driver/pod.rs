@@ -182,6 +182,14 @@ impl TaskDriver for PodDriver {
         self.driver.images()
     }
 
+    fn pull<'a>(
+        &'a self,
+        launch: &'a TaskLaunch,
+        cancellation: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Option<String>, DriverError>> {
+        self.driver.pull(launch, cancellation)
+    }
+
     fn start<'a>(
         &'a self,
         launch: &'a TaskLaunch,

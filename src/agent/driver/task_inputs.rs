@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::artifacts::Fetcher;
+use super::image_store::ImageStore;
 use super::task_dir::{self, task_dir};
 use super::volumes::{self, VolumeDirs};
 use super::{DriverError, secrets};
@@ -36,6 +37,31 @@ impl TaskInputs {
             Ok(launch)
         })
         .await
+    }
+
+    /// Pulls with the credentials that the task would have, in a directory that is deleted afterwards.
+    pub(super) async fn pull(
+        &self,
+        images: &dyn ImageStore,
+        launch: &TaskLaunch,
+        cancellation: &CancellationToken,
+    ) -> Result<Option<String>, DriverError> {
+        let dir = task_dir(&self.fetcher.tasks, &launch.task)?;
+        let sandbox = task_dir::create_task_dir(&dir)
+            .map_err(|error| DriverError::Failed(format!("cannot prepare {}: {error}", dir.display())))?;
+        // An artifact may have credentials, but most are large and have none.
+        let mut pulled = Ok(None);
+        for fetch in [Vec::new(), launch.fetch.clone()] {
+            pulled = match self.prepare(&TaskLaunch { fetch, ..launch.clone() }, cancellation).await {
+                Ok(launch) => images.pull(&launch, &sandbox, cancellation).await,
+                Err(error) => Err(error),
+            };
+            if pulled.is_ok() || launch.fetch.is_empty() {
+                break;
+            }
+        }
+        let _best_effort = env::blocking(move || task_dir::remove(&dir)).await;
+        pulled
     }
 
     /// Deletes the inputs of a process that was refused. The process driver deletes only directories with its launch record.

@@ -97,7 +97,8 @@ fn images(state: &ClusterState, at: SpecVersion, version: &AppVersion) -> Vec<Ve
 pub(super) fn awaited_pulls(state: &ClusterState, pulls: &[PullProgress], app: Option<&AppId>) -> Vec<Pull> {
     let pull = |pull: &PullProgress| {
         let (row, task) = state.task(&pull.task)?;
-        (task.status.state < TaskState::Running && app.is_none_or(|app| *app == row.app)).then(|| Pull {
+        let is_awaited = task.status.state < TaskState::Running || state.awaited_pull(row).is_some();
+        (is_awaited && app.is_none_or(|app| *app == row.app)).then(|| Pull {
             app: row.app.to_string(),
             task: pull.task.to_string(),
             hostname: task.hostname.clone(),

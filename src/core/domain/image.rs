@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DockerImage, RunSpec, TaskId};
+use super::{DockerImage, RunSpec, SpecVersion, TaskId};
 
 /// The registry of names that have none.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
@@ -137,6 +137,17 @@ pub struct PullProgress {
     /// Compressed size of the layers whose download has begun.
     pub total_bytes: u64,
     pub extracted_bytes: u64,
+}
+
+/// The end of a pull that precedes the stop of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullResult {
+    /// The task that is to be replaced.
+    pub task: TaskId,
+    /// The configuration whose images were pulled.
+    pub config: SpecVersion,
+    /// The digests of the tags that were resolved, or a message for users.
+    pub outcome: Result<ImageDigests, String>,
 }
 
 /// An image that an agent has pulled and that no container uses.

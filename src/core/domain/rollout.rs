@@ -226,6 +226,9 @@ pub struct Rollout {
     /// The requests of the old version before the bake, for a later leader. From level 6 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<ErrorRate>,
+    /// The agents that have pulled the new images, once for each old instance that has left no successor there yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prepared_agents: Vec<super::AgentId>,
 }
 
 impl Rollout {

@@ -20,7 +20,8 @@ pub fn advance(
     let mut at = deployment.steps_done;
     while let Some(step) = usize::try_from(at).ok().and_then(|at| deployment.plan.steps.get(at)) {
         let Reconciliation { intents, next_check_at } = &mut reconciliation;
-        let mut planner = StepPlanner { state, deployment, now, new_id, intents, next_check_at };
+        let mut planner =
+            StepPlanner { state, deployment, now, new_id, intents, next_check_at, is_pulling: None };
         // The actions of a step run in parallel, so do not stop at the first unfinished one.
         let unfinished = step.actions.iter().filter(|action| !planner.advance(action)).count();
         if unfinished > 0 {
@@ -44,6 +45,8 @@ pub(super) struct StepPlanner<'a> {
     new_id: &'a mut dyn FnMut(&AppId) -> InstanceId,
     pub(super) intents: &'a mut Vec<Intent>,
     next_check_at: &'a mut Option<Timestamp>,
+    /// Computed when it is first needed.
+    is_pulling: Option<bool>,
 }
 
 fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {
@@ -79,6 +82,21 @@ impl StepPlanner<'_> {
         reason: &'static str,
     ) {
         self.intents.extend(Intent::decommission(self.state, app, ids, keep_serving, reason));
+    }
+
+    /// Those of `ids` that need not wait for an image. An instance also waits for the other apps of its deployment, since
+    /// their failure would roll it back.
+    pub(super) fn ready_to_stop(&mut self, mut ids: Vec<InstanceId>) -> Vec<InstanceId> {
+        let (state, deployment) = (self.state, self.deployment);
+        ids.retain(|id| {
+            let row = state.instances.get(id).filter(|row| state.successor_after_stop(row).is_some());
+            row.is_none_or(|row| {
+                state.awaited_pull(row).is_none()
+                    && (deployment.is_rollback
+                        || !*self.is_pulling.get_or_insert_with(|| state.is_pulling(deployment)))
+            })
+        });
+        ids
     }
 
     pub(super) fn create(&mut self, app: &AppId, count: u32) {

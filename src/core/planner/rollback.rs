@@ -142,6 +142,9 @@ pub fn rollout_failure(
     leading_since: Timestamp,
 ) -> Result<Option<Timestamp>, String> {
     let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return Ok(None) };
+    if let Some(reason) = state.pull_failure(app) {
+        return Err(reason);
+    }
     let Some(rollout) = &row.rollout else { return Ok(None) };
     let target = current.spec.instances;
     if state.data_work_since(app).is_some() {
@@ -178,7 +181,7 @@ pub fn rollout_failure(
     }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
     let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
-    let why = why.or_else(|| failed_start(state, row));
+    let why = why.or_else(|| failed_start(state, row)).or_else(|| stalled_pull(state, app));
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     Err(format!(
         "{ready} of {target} new instances are ready, and no other one became ready for {seconds} s{why}"
@@ -204,6 +207,11 @@ fn failed_start(state: &ClusterState, row: &AppRow) -> Option<String> {
     let failed = row.failed_starts.iter().rfind(|it| !it.has_recovered)?;
     let hostname = &state.agents.get(&failed.agent)?.info.hostname;
     Some(format!("the last start on {hostname} failed: {}", failed.message))
+}
+
+fn stalled_pull(state: &ClusterState, app: &AppId) -> Option<String> {
+    let row = state.upgraded_with(app).find_map(|app| state.awaiting_pull(app).next())?;
+    Some(format!("the pull for {} on {} does not advance", row.app, row.task.as_ref()?.hostname))
 }
 
 /// Names a new instance whose agent is still preparing it.

@@ -254,6 +254,7 @@ impl StepPlanner<'_> {
         let bounds = if stops_first { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
         let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
+        let to_stop = self.ready_to_stop(to_stop);
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
         let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
         self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
@@ -293,6 +294,7 @@ impl StepPlanner<'_> {
         };
         let batch = next_batch(batch_counts, bounds);
         let to_restart = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
+        let to_restart = self.ready_to_stop(to_restart);
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {

@@ -151,6 +151,8 @@ pub enum ImageReport {
     Pulls(Vec<PullProgress>),
     /// Images that the agent could delete. Sent repeatedly while it needs space.
     Unused(Vec<UnusedImage>),
+    /// The response to [`FromMaster::PullImages`].
+    Pulled(crate::domain::image::PullResult),
 }
 
 /// The response of an agent's `/ready` while the leader refuses it.
@@ -286,6 +288,17 @@ pub enum FromMaster {
     Settings { fence: Fence, settings: SharedSettings },
     /// The response to a [`FromAgent::Machine`] with such volumes, by their names. From [`Level::V0_4`] on.
     ImageVolumes { fence: Fence, statuses: Vec<(String, ImageVolumeStatus)> },
+    /// Repeated until the result is recorded. From [`Level::V0_4`] on.
+    PullImages { fence: Fence, pull: ImagePull },
+}
+
+/// Asks for the images of the successor of a running task.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ImagePull {
+    pub task: TaskId,
+    pub config: crate::domain::SpecVersion,
+    /// One for each image, with only the container and the sources of its credentials. None of them starts.
+    pub launches: Vec<TaskLaunch>,
 }
 
 /// All that an agent with a revoked key gets. From [`Level::V0_4`] on.

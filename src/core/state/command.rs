@@ -196,6 +196,9 @@ pub enum Command {
     /// Records the digests that a task runs, for the images of its version that have none yet. Stops the task if its
     /// version has other ones. Proposed by `dispatcher`, from [`Level::V0_2`] on. Ignores tasks of other agents.
     PinImages { agent: AgentId, task: TaskId, digests: ImageDigests },
+    /// Records whether an agent has the images for the successor of a task. Proposed by `dispatcher`, from [`Level::V0_4`]
+    /// on. Ignored unless the task is on that agent and the configuration is current.
+    RecordPull { agent: AgentId, result: Box<crate::domain::image::PullResult> },
     /// Records an image whose blobs a majority of the masters has. Proposed by `image_store`, from [`Level::V0_3`] on, like the
     /// next one.
     StoreImage { name: String, config: crate::domain::Blob, layers: Vec<crate::domain::Blob> },
@@ -521,6 +524,7 @@ impl Command {
             Self::RecordStatuses { .. } => "record_statuses",
             Self::RecordEvidence { .. } => "record_evidence",
             Self::PinImages { .. } => "pin_images",
+            Self::RecordPull { .. } => "record_pull",
             Self::StoreImage { .. } => "store_image",
             Self::RemoveImages { .. } => "remove_images",
             Self::ExtendDeadline { .. } => "extend_deadline",

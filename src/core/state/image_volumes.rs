@@ -75,7 +75,7 @@ impl ClusterState {
                 .any(|other| other.app == row.app && other.id != row.id && is_stopping(other))
     }
 
-    fn may_have_image_volume(&self, row: &InstanceRow) -> bool {
+    pub(super) fn may_have_image_volume(&self, row: &InstanceRow) -> bool {
         let Some(task) = row.task.as_ref().filter(|task| task.is_live()) else { return false };
         let mut of_app = self.image_volumes_on(&task.agent).iter().filter(|volume| volume.app == row.app);
         of_app.any(|volume| match volume.usage {

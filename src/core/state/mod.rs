@@ -34,6 +34,7 @@ mod owner;
 pub mod packed;
 mod project_directories;
 mod project_volumes;
+mod pulls;
 mod quotas;
 mod receivers;
 mod recoveries;
@@ -77,6 +78,7 @@ pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
 pub use project_volumes::ProjectVolume;
+pub use pulls::RecordedPull;
 pub use quotas::{QuotaExceeded, RoleLimit};
 pub use receivers::{Notified, ProblemKey, Receiver};
 pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};

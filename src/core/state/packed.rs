@@ -151,6 +151,7 @@ fn compact(
         has_volumes,
         is_finished,
         has_failed,
+        pull,
     } = row;
     let uuid = id.uuid(app)?;
     if *goal != Goal::Running
@@ -159,6 +160,7 @@ fn compact(
         || *has_volumes
         || *is_finished
         || *has_failed
+        || pull.is_some()
     {
         return None;
     }
@@ -360,6 +362,7 @@ impl Unpacker {
             has_volumes: false,
             is_finished: false,
             has_failed: false,
+            pull: None,
         })
     }
 

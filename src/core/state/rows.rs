@@ -242,6 +242,9 @@ pub struct InstanceRow {
     /// Its tasks have used up `maxAttempts` (`RecordStatuses`). It still counts, and gets no other task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
+    /// Of the images of its successor (`RecordPull`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull: Option<Box<super::RecordedPull>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! Status updates of simulated agents, which start and stop tasks immediately.
 
+use crate::domain::image::{ImageDigests, PullResult};
 use crate::domain::{AgentId, Completion, Goal, HealthResult, TaskState, TaskStatus, Timestamp};
 use crate::state::{ClusterState, Command, InstanceRow};
 
@@ -21,6 +22,14 @@ fn simulated_update(
     is_reachable: impl Fn(&AgentId) -> bool,
 ) -> Option<Command> {
     let task = row.task.as_ref().filter(|task| task.is_live() && task.unreachable_since.is_none())?;
+    if let Some(new) = state.awaited_pull(row).filter(|_| is_reachable(&task.agent)) {
+        let result = PullResult {
+            task: task.id.clone(),
+            config: new.last_config_change,
+            outcome: Ok(ImageDigests::new()),
+        };
+        return Some(Command::RecordPull { agent: task.agent.clone(), result: Box::new(result) });
+    }
     let is_to_stop = row.goal == Goal::Decommissioned || task.is_stopping();
     let checks = state.health_check_count(row);
     let has_missing_results = task.is_healthy() != Some(false) && task.status.health.len() < checks;

@@ -67,8 +67,11 @@ impl Pulls {
         let before = all.remove(agent).unwrap_or_default();
         let advanced = pulls.iter().filter(|pull| pull.downloaded_bytes > 0 && !before.contains(pull));
         let waiting = advanced.filter_map(|pull| Some(state.task(&pull.task)?.0));
-        let apps = waiting.filter(|row| !state.is_outdated(row) && is_deadline_near(state, &row.app, now));
-        let apps = apps.map(|row| row.app.clone()).collect();
+        let apps = waiting.flat_map(|row| match state.awaited_pull(row) {
+            Some(_) => state.upgraded_with(&row.app).collect(),
+            None => Vec::from_iter((!state.is_outdated(row)).then_some(&row.app)),
+        });
+        let apps = apps.filter(|app| is_deadline_near(state, app, now)).cloned().collect();
         if !pulls.is_empty() {
             all.insert(agent.clone(), pulls);
         }

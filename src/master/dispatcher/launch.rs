@@ -158,7 +158,7 @@ fn process(spec: &RunSpec) -> Process {
     }
 }
 
-fn launch_container(
+pub(super) fn launch_container(
     app: &AppId,
     spec: &RunSpec,
     container: &Container,

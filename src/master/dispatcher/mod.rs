@@ -18,6 +18,7 @@ mod passwords;
 mod pod;
 mod projects;
 mod proxies;
+mod pulls_ahead;
 mod recorder;
 mod registration;
 mod removed_agents;
@@ -162,6 +163,7 @@ impl Dispatcher {
             routes::publish(store(), Arc::clone(&self.routes), hosts, self.keyring.clone(), shutdown.clone());
         let (masters, changed_at) = (Arc::clone(&self.masters), Arc::clone(&self.catalog_changed_at));
         let catalog = catalog::publish(store(), masters, self.catalog(), changed_at, shutdown.clone());
+        let pulls = pulls_ahead::notify_sessions(store(), self.sessions(), shutdown.clone());
         let recorder_task = recorder_task.map(|task| env::spawn(task.run(store(), shutdown)));
         let recorder = async move {
             if let Some(task) = recorder_task
@@ -172,7 +174,7 @@ impl Dispatcher {
             }
         };
         env::spawn(async move {
-            tokio::join!(watcher, publisher, catalog, recorder);
+            tokio::join!(watcher, publisher, catalog, pulls, recorder);
         })
     }
 

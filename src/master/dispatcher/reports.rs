@@ -14,6 +14,7 @@ pub(super) enum PendingReport {
     /// Diagnostics about a failed task.
     Evidence(TaskId, Evidence),
     Digests(TaskId, ImageDigests),
+    Pulled(platformd_core::domain::image::PullResult),
     /// The upgrade of this app waits for a pull that advances.
     SlowPull(AppId),
     Volumes(Vec<StoredVolume>),
@@ -27,6 +28,9 @@ impl PendingReport {
             Self::Statuses(_) | Self::HeldPorts(_) | Self::SlowPull(_) => true,
             Self::Volumes(volumes) => super::volumes::is_unrecorded(agent, volumes, state),
             Self::Digests(task, digests) => state.compare_images(agent, task, digests).is_some(),
+            Self::Pulled(result) => {
+                state.task(&result.task).is_some_and(|(row, _)| state.awaited_pull(row).is_some())
+            }
             // Sent after each registration, usually unchanged.
             Self::Conditions(conditions) => {
                 state.agents.get(agent).is_none_or(|row| row.conditions != *conditions)
@@ -51,6 +55,7 @@ impl PendingReport {
             Self::Conditions(conditions) => Command::SetAgentConditions { agent, conditions },
             Self::Evidence(task, evidence) => Command::RecordEvidence { agent, task, evidence },
             Self::Digests(task, digests) => Command::PinImages { agent, task, digests },
+            Self::Pulled(result) => Command::RecordPull { agent, result: Box::new(result) },
             Self::SlowPull(app) => Command::ExtendDeadline { app },
             Self::Volumes(volumes) => Command::RecordVolumes { agent, volumes },
             Self::Machine(report) => Command::RecordMachine { agent, report },

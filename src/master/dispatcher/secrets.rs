@@ -32,6 +32,16 @@ pub(super) fn add_values(keyring: &Keyring, state: &ClusterState, assignments: &
     });
 }
 
+/// Adds the secret with the registry's credentials, for a launch that only pulls.
+pub(super) fn add_for_pull(
+    keyring: &Keyring,
+    state: &ClusterState,
+    revisions: &BTreeMap<String, u64>,
+    launch: &mut TaskLaunch,
+) {
+    Opener { keyring, state, revisions, bytes: 0, is_complete: true }.add_to(launch);
+}
+
 struct Opener<'a> {
     keyring: &'a Keyring,
     state: &'a ClusterState,

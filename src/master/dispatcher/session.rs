@@ -20,6 +20,7 @@ use super::assignments::{
 };
 use super::catalog::SentCatalog;
 use super::measurements::AgentMeasurements;
+use super::pulls_ahead::SentPulls;
 use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
 use super::reports::PendingReport;
 use super::restored::{is_allowed_while_braked, registration_commands};
@@ -74,6 +75,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 level,
                 agent_level: register.agent.level,
                 sent_assignments: SentAssignments::new(),
+                sent_pulls: SentPulls::default(),
                 sent_settings: SentSettings::new(register.protocol.min(protocol_version(level))),
                 published_routes: routes.subscribe(),
                 sent_routes: None,
@@ -127,6 +129,7 @@ struct Session {
     level: Level,
     agent_level: Level,
     sent_assignments: SentAssignments,
+    sent_pulls: SentPulls,
     sent_settings: SentSettings,
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
@@ -389,6 +392,7 @@ impl Session {
         }
         let changed = self.entry.changes.take();
         let view = self.store.snapshot();
+        self.request_pulls(&view, &changed).await?;
         let assignments = match changed {
             ChangedInstances::Some(ids) => {
                 changed_assignments_of(&self.agent, &ids, &view, &mut self.sent_assignments)
@@ -401,6 +405,26 @@ impl Session {
             self.send(&FromMaster::ExecutorMessage { fence, executor, data }).await?;
         }
         self.reconcile_volumes(&view).await
+    }
+
+    async fn request_pulls(&mut self, view: &View, changed: &ChangedInstances) -> Result<(), ClosedBy> {
+        let next = |row| self.sent_pulls.next(&self.keyring, view, &self.agent, row);
+        let pulls: Vec<_> = match changed {
+            ChangedInstances::Some(ids) => {
+                ids.iter().filter_map(|id| Some(&**view.instances.get(id)?)).filter_map(next).collect()
+            }
+            ChangedInstances::All => view.live_instances_on(&self.agent).filter_map(next).collect(),
+        };
+        for pull in pulls {
+            // The new image may need the login of another registry.
+            let runs: Vec<_> = pull.launches.iter().cloned().map(Box::new).map(Assignment::Run).collect();
+            let fence = self.fence(view)?;
+            if let Some(settings) = self.sent_settings.next(&self.keyring, view, &runs) {
+                self.send(&FromMaster::Settings { fence: fence.clone(), settings }).await?;
+            }
+            self.send(&FromMaster::PullImages { fence, pull }).await?;
+        }
+        Ok(())
     }
 
     /// Queues the latest report of volumes, and sends the actions that follow from what is recorded.

@@ -26,13 +26,15 @@ async fn receive(connection: &mut Connection) -> io::Result<Option<ImageRequest>
     timeout(IDLE_TIMEOUT, connection.receive()).await?
 }
 
-/// Whether the peer is this agent, and has a task with the image.
+/// Whether the peer is this agent, and has a task with the image, or one whose successor has it.
 fn may_read(
     state: &ClusterState,
     (agent, token, key): (&AgentId, &IdentityToken, Option<PublicKey>),
     image: &str,
 ) -> bool {
-    let mut versions = state.live_instances_on(agent).filter_map(|row| state.app_version_of(row));
+    let mut versions = state
+        .live_instances_on(agent)
+        .flat_map(|row| state.app_version_of(row).into_iter().chain(state.awaited_pull(row)));
     key_error(state, agent, key).is_none()
         && state.agents.get(agent).is_some_and(|row| row.identity_token == token.digest())
         && versions.any(|version| version.spec.stored_images().any(|own| own == image))

@@ -225,6 +225,7 @@ pub(super) fn plan(
         let unjudged =
             current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
         planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
+        planned.warnings.extend(state.late_pull_warning(app, &spec).map(|warning| (app.clone(), warning)));
         targets.push((app.clone(), Some((spec, is_replaced))));
     }
     super::projects::repeat_steps(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -10,19 +10,21 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::DockerSettings;
 use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine};
 use super::image_volumes::ImageVolumes;
-use super::pull::Puller;
+use super::pull::{PullRequest, Puller};
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
+use crate::driver::DriverError;
 use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, ImageVolumeStore, Logins};
 use platformd_base::env;
 use platformd_core::domain::image::{ImageDetails, UNUSED_IMAGES_MAX, is_image_digest};
 use platformd_core::domain::stored_image::is_in_cluster_registry;
-use platformd_core::domain::{ImageName, PullProgress, UnusedImage};
+use platformd_core::domain::{ImageName, PullProgress, TaskLaunch, UnusedImage};
 
 /// Below this free space on the engine's disk, the agent reports disk pressure.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -263,6 +265,21 @@ impl ImageStore for Images {
 
     fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>> {
         self.inspect_image(query).boxed()
+    }
+
+    fn pull<'a>(
+        &'a self,
+        launch: &'a TaskLaunch,
+        sandbox: &'a Path,
+        cancellation: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Option<String>, DriverError>> {
+        async move {
+            let Some(container) = &launch.container else { return Ok(None) };
+            self.puller
+                .pull_ahead(&PullRequest { task: &launch.task, container, sandbox, cancellation })
+                .await
+        }
+        .boxed()
     }
 
     fn pulls(&self) -> Vec<PullProgress> {

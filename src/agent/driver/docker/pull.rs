@@ -131,6 +131,21 @@ impl Puller {
         unless_cancelled(request, pull).await
     }
 
+    /// Pulls what a start would pull. Returns the digest if it has resolved the tag.
+    pub(super) async fn pull_ahead(&self, request: &PullRequest<'_>) -> Result<Option<String>, DriverError> {
+        let LaunchContainer { image, force_pull, resolves_tag, .. } = request.container;
+        if (*force_pull || *resolves_tag) && !is_in_cluster_registry(image) {
+            let chosen = self.resolve(request).await?;
+            let digest = ImageName::parse(&chosen.name).and_then(|name| name.digest);
+            return Ok(digest.filter(|_| *resolves_tag).map(str::to_owned));
+        }
+        let is_cached = matches!(self.find_permitted(image).await, Ok(Some(_)));
+        if !is_cached && self.find_by_digest(image).await.is_none() {
+            self.pull(image, request).await?;
+        }
+        Ok(None)
+    }
+
     /// Pulls what the tag names now, and returns the name from which to create the container. That name has a digest only
     /// if the registry has just confirmed it. Without `force_pull`, an image that was built or loaded on this host is not pulled,
     /// and a cached one is used if its registry fails.

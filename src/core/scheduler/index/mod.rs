@@ -314,8 +314,8 @@ impl PlacementIndex {
         false
     }
 
-    /// As [`Self::place`], but first tries the agents that have data from a `VOLUME` of the app's image. No instance waits for
-    /// such an agent.
+    /// As [`Self::place`], but first tries the agents that have data from a `VOLUME` of the app's image, or have pulled it
+    /// for this upgrade. No instance waits for such an agent.
     fn place_near_data(
         &mut self,
         state: &ClusterState,
@@ -324,8 +324,11 @@ impl PlacementIndex {
         demand: &mut Demand,
         count: usize,
     ) -> Vec<Placement> {
-        let preferred =
+        let mut preferred =
             state.current(id).map(|it| state.agents_with_spare_image_volumes(it)).unwrap_or_default();
+        if preferred.is_empty() && demand.is_current {
+            preferred.extend(state.prepared_agents(id).iter().map(|agent| (agent, 1)));
+        }
         let mut placements = Vec::new();
         for (agent, spare) in preferred {
             if !demand.requirements.occupied.contains(agent) {

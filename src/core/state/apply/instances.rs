@@ -59,6 +59,7 @@ pub(super) fn insert_pending(
         has_volumes: false,
         is_finished: is_run_before(state, owner),
         has_failed: false,
+        pull: None,
     };
     record.instance_event(&row, InstanceChange::Created);
     state.instances.insert(id.clone(), row);
@@ -112,6 +113,7 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
         return detach(state, id, record);
     }
     forget_volumes(state, id);
+    state.record_prepared_agent(id);
     if let Some(row) = state.instances.remove(id) {
         if let Some(task) = &row.task {
             state.by_agent.remove(&task.agent, id);

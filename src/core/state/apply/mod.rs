@@ -201,6 +201,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             failures::record_evidence(state, agent, task, evidence);
         }
         Command::PinImages { agent, task, digests } => images::pin(state, agent, task, digests, record),
+        Command::RecordPull { agent, result } => images::record_pull(state, agent, result),
         Command::StoreImage { name, config, layers } => images::store(state, name, *config, layers, record),
         Command::RemoveImages { images } => state.remove_images(images),
         Command::ExtendDeadline { app } => rollouts::record_progress(state, app),

@@ -85,6 +85,7 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         fallback: None,
         paused: None,
         baseline: None,
+        prepared_agents: Vec::new(),
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);

@@ -97,6 +97,7 @@ pub(super) fn launch_one(
         let version = row.version;
         record.instance_event(row, InstanceChange::Launched);
         restart_delay(state, &app, version);
+        state.use_prepared_agent(&app, &placement.agent);
     }
     project_volumes::record_launch(state, &id, &placement.agent);
     state.update_role_usage(&id);

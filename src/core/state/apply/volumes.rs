@@ -203,5 +203,6 @@ fn detached_instance(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> 
         has_volumes: true,
         is_finished: false,
         has_failed: false,
+        pull: None,
     })
 }

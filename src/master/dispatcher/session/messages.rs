@@ -10,6 +10,9 @@ use platformd_base::env::{Clock as _, SystemClock};
 use platformd_core::domain::{Level, MachineReport, Timestamp, agent_limits};
 use platformd_core::protocol::{FromAgent, FromMaster, ImageReport};
 
+/// The text comes from a registry, and enters the log.
+const PULL_ERROR_CHARS_MAX: usize = 2_000;
+
 impl Session {
     pub(super) async fn on_message(&mut self, message: FromAgent) -> Result<(), ClosedBy> {
         if !self.is_suspended
@@ -86,6 +89,11 @@ impl Session {
             }
             FromAgent::Images(ImageReport::Digests { task, digests }) => {
                 self.pending.push_back(PendingReport::Digests(task, digests));
+                Ok(())
+            }
+            FromAgent::Images(ImageReport::Pulled(mut result)) => {
+                result.outcome = result.outcome.map_err(|error| format!("{error:.PULL_ERROR_CHARS_MAX$}"));
+                self.pending.push_back(PendingReport::Pulled(result));
                 Ok(())
             }
             FromAgent::Images(ImageReport::Pulls(pulls)) => {

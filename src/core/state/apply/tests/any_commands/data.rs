@@ -198,6 +198,14 @@ pub(super) fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Opt
         28 => Command::RecordUnknownTasks { agent, tasks: vec![TaskId::of(&new_volume(b, c)?, 1)] },
         29 if c % 2 == 0 => Command::ReplaceUnhealthy { tasks: tasks() },
         29 => Command::ResetDelay { app },
+        30 if c % 3 == 0 => {
+            let (app, task) =
+                state.task(tasks().first()?).map(|(row, task)| (row.app.clone(), task.clone()))?;
+            let config = state.current(&app)?.last_config_change;
+            let outcome = if b % 2 == 0 { Ok(Default::default()) } else { Err(name) };
+            let result = Box::new(crate::domain::image::PullResult { task: task.id, config, outcome });
+            Command::RecordPull { agent: task.agent, result }
+        }
         30 if c % 2 == 0 => Command::ExtendDeadline { app },
         30 => Command::RecordUnsuccessful { versions: vec![(app.clone(), state.apps.get(&app)?.version)] },
         _ => {
