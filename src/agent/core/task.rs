@@ -16,6 +16,8 @@ use platformd_core::domain::{Exit, FailedResponse, HealthProtocol, TaskLaunch, T
 
 /// Longest output of a check in the message of a task.
 const CHECK_OUTPUT_CHARS_MAX: usize = 200;
+/// Early probes of a command go on for a whole interval. After this time, their failures are reported.
+const EARLY_FAILURE_DELAY: Duration = Duration::from_secs(5);
 
 /// First delay after a failed driver call. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -203,9 +205,11 @@ impl Task {
         let should_report = health_evaluation::evaluate(&check, health, result, since, batch.now);
         let ready = self.passes_checks();
         let is_ready_changed = std::mem::replace(&mut self.record.status.ready, ready) != ready;
+        let is_slow =
+            check.protocol == HealthProtocol::Command && batch.now.since(since) >= EARLY_FAILURE_DELAY;
         if should_report || is_ready_changed {
             self.set_status(TaskState::Running, "", batch);
-        } else if let Some(cause) = result.failure.as_ref().filter(|_| !result.is_early)
+        } else if let Some(cause) = result.failure.as_ref().filter(|_| !result.is_early || is_slow)
             && self.record.status.health.iter().all(|reported| reported.check != result.check)
         {
             let output = result.response.as_deref().filter(|_| check.protocol == HealthProtocol::Command);

@@ -229,6 +229,9 @@ pub struct Rollout {
     /// The agents that have pulled the new images, once for each old instance that has left no successor there yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prepared_agents: Vec<super::AgentId>,
+    /// Whether new instances get time to open their ports even if no old one listens. Set only with `healthyDeadlineSeconds`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expects_listening: bool,
 }
 
 impl Rollout {

@@ -8,7 +8,7 @@ use super::advance::advance;
 use super::migrations::{final_failure, remaining_apps};
 use super::restore::roll_back;
 use super::rollout::rollout_counts;
-use super::unready::unready_reason;
+use super::unready::{health_failure, unready_reason};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Level, Rollout, RolloutPhase, TaskState,
     Timestamp, VersionErrorRates,
@@ -174,10 +174,11 @@ pub fn rollout_failure(
     if counts.new_ready >= target || rollout.paused.is_some() {
         return Ok(None); // Only old instances are left to stop, or the upgrade is paused.
     }
+    let health_due = health_failure(state, current, now, leading_since)?;
     let deadline = current.spec.upgrade.options.deadline();
     let due = progress_since(rollout, leading_since).plus(deadline);
     if due > now {
-        return Ok(Some(due));
+        return Ok(Some(health_due.map_or(due, |other| other.min(due))));
     }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
     let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));

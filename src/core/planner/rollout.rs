@@ -20,6 +20,9 @@ use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, Instanc
 /// instances.
 const NO_CAPACITY_AFTER: Duration = Duration::from_secs(10);
 
+/// How long an instance that is expected to listen must run without doing so, before it counts as ready.
+const LISTEN_TIME: Duration = Duration::from_secs(60);
+
 const REPLACED: &str = "replaced by a newer version";
 
 /// Numbers of old and new instances of an app during an upgrade. Includes only those that count towards the desired
@@ -70,7 +73,10 @@ fn ready_at(state: &ClusterState, row: &InstanceRow, app_listens: bool) -> Optio
         return task.ready_at;
     }
     let spec = &state.app_version_of(row)?.spec;
-    let min_ready = spec.upgrade.options.min_ready();
+    let mut min_ready = spec.upgrade.options.min_ready();
+    if state.apps.get(&row.app)?.rollout.as_ref().is_some_and(|rollout| rollout.expects_listening) {
+        min_ready = min_ready.max(LISTEN_TIME);
+    }
     let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
     (!app_listens && !has_checks).then(|| task.started_at.map(|at| at.plus(min_ready)))?
 }

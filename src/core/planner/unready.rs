@@ -1,12 +1,58 @@
-//! Explains to users why new instances of an upgrade are not ready.
+//! Explains to users why new instances of an upgrade are not ready, and decides when they have had enough time.
 
-use crate::domain::{AppId, TaskState, Timestamp};
+use std::time::Duration;
+
+use crate::domain::{AppId, AppVersion, TaskState, Timestamp};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
+
+/// Time for agents to tell a new leader what has become healthy meanwhile.
+const REPORT_TIME: Duration = Duration::from_secs(15);
 
 /// Why a new instance is not ready although it should be by now. `None` if no instance has a known reason.
 pub fn unready_reason(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {
     let mut new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
     new.find_map(|row| instance_unready_reason(state, row, now))
+}
+
+/// Returns `Err` if a new instance has not become healthy within `startPeriodSeconds` or `healthyDeadlineSeconds`, and
+/// otherwise the next such deadline.
+pub(super) fn health_failure(
+    state: &ClusterState,
+    current: &AppVersion,
+    now: Timestamp,
+    leading_since: Timestamp,
+) -> Result<Option<Timestamp>, String> {
+    let (app, options) = (&current.app, current.spec.upgrade.options);
+    if let Some(period) = options.start_period
+        && let Some(failed) = state.latest_failure(app)
+        && let Some(check) = failed.health.iter().find(|it| it.must_replace && it.first_success.is_none())
+    {
+        return Err(format!(
+            "a new instance on {} was unhealthy after its start_period of {} s and {} more checks: {}",
+            failed.hostname,
+            period.as_secs(),
+            check.consecutive_failures,
+            check.last_failure_cause.as_deref().unwrap_or_default()
+        ));
+    }
+    let Some(limit) = options.healthy_deadline.filter(|_| !current.spec.health_checks.is_empty()) else {
+        return Ok(None);
+    };
+    let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+    let tasks = new.filter_map(|row| row.task.as_ref());
+    let unready =
+        tasks.filter(|task| task.is_live() && task.ready_at.is_none() && task.unreachable_since.is_none());
+    let since = unready.filter_map(|task| task.started_at).min();
+    let due = since.map(|since| since.plus(limit).max(leading_since.plus(REPORT_TIME)));
+    if due.is_none_or(|due| due > now) {
+        return Ok(due);
+    }
+    let why = unready_reason(state, app, now).map(|why| format!(": {why}")).unwrap_or_default();
+    Err(format!(
+        "a new instance was not healthy after {} s{why}; set another time with the check's start_period in a Compose file, \
+         or with upgradeStrategy.healthyDeadlineSeconds",
+        limit.as_secs()
+    ))
 }
 
 fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timestamp) -> Option<String> {

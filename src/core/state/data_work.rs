@@ -49,6 +49,15 @@ impl ClusterState {
         })
     }
 
+    /// What replaces the grace period of an instance's health checks. Without a version to go back to, a shorter one would
+    /// only restart a slow app again and again.
+    pub fn start_period(&self, row: &InstanceRow) -> Option<Duration> {
+        let (app, options) = (self.apps.get(&row.app)?, &self.current(&row.app)?.spec.upgrade.options);
+        let deployment = self.deployments.get(&app.rollout.as_ref()?.deployment)?;
+        let can_go_back = app.last_good.is_some() && options.has_auto_rollback() && !deployment.is_rollback;
+        options.start_period.filter(|_| can_go_back && !self.is_outdated(row) && !self.has_data_work(row))
+    }
+
     /// Since when a protected instance of the current configuration has been running.
     pub fn data_work_since(&self, app: &AppId) -> Option<Timestamp> {
         self.current(app).filter(|current| current.spec.upgrade.options.waits_for_data_work())?;

@@ -53,6 +53,11 @@ pub(super) fn launch(
         backup: _,
     } = spec;
     let app_version = state.app_version_of(row)?;
+    let mut health_checks = checks(spec, ports, app_version.spec.pod.is_some());
+    if let Some(period) = state.start_period(row) {
+        // Docker counts no failure before the first interval has passed.
+        health_checks.iter_mut().for_each(|it| it.check.grace_period = period.max(it.check.interval));
+    }
     Some(TaskLaunch {
         task: task.id.clone(),
         app: row.app.to_string(),
@@ -75,7 +80,7 @@ pub(super) fn launch(
         private_ports: Vec::new(),
         guarded_ports: Vec::new(),
         required_volume: required_volume(state, row, task, spec),
-        health_checks: checks(spec, ports, app_version.spec.pod.is_some()),
+        health_checks,
         readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace(),
         min_ready: upgrade.options.min_ready(),

@@ -75,6 +75,13 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
     if !starts_without_traffic {
         configs.insert(config);
     }
+    // An instance that has crashed does not show that the app runs without its ports.
+    let may_listen = |row: &InstanceRow| {
+        row.task.as_ref().is_some_and(|task| task.ready_at.is_some() || task.attempt > 1 || !task.is_live())
+    };
+    let expects_listening = strategy.options.healthy_deadline.is_some()
+        && !deployment.is_rollback
+        && state.app_instances(app).any(may_listen);
     let rollout = Rollout {
         deployment: deployment.id.clone(),
         phase: if starts_without_traffic { RolloutPhase::Starting } else { RolloutPhase::Replacing },
@@ -86,6 +93,7 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         paused: None,
         baseline: None,
         prepared_agents: Vec::new(),
+        expects_listening,
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);
