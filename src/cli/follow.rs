@@ -1,5 +1,6 @@
 //! Waits for deployments and shows their progress. The master decides their outcome.
 
+mod output;
 mod ports;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for news on a terminal, which counts the seconds.
 const LIVE_WAIT_MILLIS: u64 = 1_000;
 
+/// The default of `--timeout`. Deadlines of upgrades are as long and begin later, so it is doubled while one is running.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// A change, and what has been printed about it.
 struct Followed {
     change: Change,
@@ -43,6 +47,7 @@ struct Followed {
     noted: BTreeSet<NoteCode>,
     /// Whether `platformd logs --previous` has something to show.
     has_output: bool,
+    has_shown_unhealthy_task: bool,
 }
 
 /// Waits until the changes have taken effect.
@@ -111,8 +116,9 @@ async fn follow_all(
 ) -> Result<Vec<AppId>, ExitError> {
     let (started, mut last_response, mut tag) = (Instant::now(), Instant::now(), None);
     let mut followed: Vec<Followed> = changes.iter().cloned().map(Followed::new).collect();
+    let mut limit = timeout;
     loop {
-        let left = u64::try_from(timeout.saturating_sub(started.elapsed()).as_millis()).unwrap_or(u64::MAX);
+        let left = u64::try_from(limit.saturating_sub(started.elapsed()).as_millis()).unwrap_or(u64::MAX);
         let wait_millis = left.min(if screen.is_live() { LIVE_WAIT_MILLIS } else { WAIT_MILLIS_MAX });
         match read(master, followed.iter().map(|it| &it.change), tag.take(), wait_millis).await {
             Ok(response) => {
@@ -121,6 +127,7 @@ async fn follow_all(
                 for (one, progress) in followed.iter_mut().zip(response.changes) {
                     failures += usize::from(progress.failure.is_some());
                     one.update(progress, failures <= DETAILED_MAX, screen)?;
+                    one.print_unhealthy_task(master, screen).await?;
                 }
                 let lines = if changes.len() > DETAILED_MAX {
                     followed.retain(|it| !it.has_succeeded());
@@ -141,13 +148,17 @@ async fn follow_all(
             Err(error) if last_response.elapsed() >= RETRY_TIMEOUT => return Err(error),
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
-        if started.elapsed() >= timeout {
+        let is_extended = timeout == DEFAULT_TIMEOUT && followed.iter().any(|it| it.progress.has_deadline);
+        if is_extended && started.elapsed() >= timeout {
+            limit = 2 * timeout;
+        }
+        if started.elapsed() >= limit {
             let unfinished = || followed.iter().filter(|it| !it.has_succeeded());
             let problem = unfinished().find_map(|it| it.current_wait(screen.is_live()));
             let problem =
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-            let text = format!("not done after {} s{why}; the deployment continues", timeout.as_secs());
+            let text = format!("not done after {} s{why}; the deployment continues", limit.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
         }
     }
@@ -168,7 +179,15 @@ fn describe_many(unfinished: &[Followed]) -> String {
 impl Followed {
     fn new(change: Change) -> Self {
         let (progress, noted) = (ChangeProgress::default(), BTreeSet::new());
-        Self { change, progress, problem: String::new(), details: Vec::new(), noted, has_output: false }
+        Self {
+            change,
+            progress,
+            problem: String::new(),
+            details: Vec::new(),
+            noted,
+            has_output: false,
+            has_shown_unhealthy_task: false,
+        }
     }
 
     fn has_succeeded(&self) -> bool {
@@ -210,6 +229,9 @@ impl Followed {
                 self.progress = progress;
                 return self.print_notes(screen);
             }
+            Outcome::RolledBack if progress.restored_nothing => {
+                format!("the deployment has ended, because {}", progress.reason.unwrap_or_default())
+            }
             Outcome::RolledBack => {
                 let apps = match progress.rolled_back.split_last() {
                     None => format!("{id} was"),
@@ -217,6 +239,9 @@ impl Followed {
                     Some((last, others)) => format!("{} and {last} were", others.join(", ")),
                 };
                 format!("{apps} rolled back, because {}", progress.reason.unwrap_or_default())
+            }
+            Outcome::DoesNotStart if progress.reason.is_some() => {
+                format!("{id} does not start: {}", progress.reason.unwrap_or_default())
             }
             Outcome::DoesNotStart if self.has_output => {
                 format!(
@@ -238,6 +263,20 @@ impl Followed {
             }
         };
         Err(ExitError::new(exit_code::NOT_RUNNING, error))
+    }
+
+    /// Prints the output of the first task that fails its check.
+    async fn print_unhealthy_task(
+        &mut self,
+        master: &MasterClient,
+        screen: &mut Progress,
+    ) -> Result<(), ExitError> {
+        let Some(task) = self.progress.unhealthy_task.as_ref().filter(|_| !self.has_shown_unhealthy_task)
+        else {
+            return Ok(());
+        };
+        self.has_shown_unhealthy_task = true;
+        output::last_lines(master, task).await.iter().try_for_each(|line| screen.note(&format!("  {line}")))
     }
 
     /// Prints the numbers of a phase when it has passed, or when they begin to hold the upgrade.
@@ -277,7 +316,7 @@ impl Followed {
             self.noted.remove(&NoteCode::NoAgentFits);
         }
         for note in &self.progress.notes {
-            if ![NoteCode::StrategyChanged, NoteCode::Brake].contains(&note.code) {
+            if ![NoteCode::StrategyChanged, NoteCode::Brake, NoteCode::ServiceDown].contains(&note.code) {
                 self.problem.clone_from(&note.message);
             }
             if self.noted.insert(note.code) {

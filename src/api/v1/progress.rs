@@ -1,5 +1,7 @@
 //! `POST /v1/progress`: waits for news about changes of apps, and says whether they have taken effect.
 
+mod failures;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::extract::JsonBytes;
 use crate::extract::decoding::decode_json;
 use crate::wire::rollout::{current_actions, status_and_reason};
 use platformd_base::env::blocking;
-use platformd_core::api_types::deployments::{AppDeployment, DeploymentStatus};
+use platformd_core::api_types::deployments::{AppDeployment, DeploymentStatus, Upgrade};
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::failure::{FailedTask, TaskFailure};
 use platformd_core::api_types::progress::{
@@ -37,6 +39,9 @@ const PAUSE_FOR_MANY: Duration = Duration::from_secs(1);
 /// Longest time between them. Outcomes also depend on the time, and pulls are not part of the state.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How many pauses a response waits for the output of the task that has caused a rollback.
+const OUTPUT_WAITS_MAX: u32 = 3;
+
 pub(super) async fn wait(
     State(context): State<Context>,
     Admitted(caller): Admitted,
@@ -48,6 +53,7 @@ pub(super) async fn wait(
     let deadline = Instant::now() + Duration::from_millis(wait_millis.unwrap_or(WAIT_MILLIS_MAX));
     let pause = if changes.len() > DETAILED_MAX { PAUSE_FOR_MANY } else { PAUSE };
     let (changes, mut applied) = (Arc::new(changes), context.store().applied_index());
+    let mut output_waits = 0;
     loop {
         if after.is_some() {
             sleep_until(deadline.min(Instant::now() + pause)).await;
@@ -56,6 +62,16 @@ pub(super) async fn wait(
         let (view, changes, shared) =
             (context.read(/* stale */ false).await?, Arc::clone(&changes), Arc::clone(&context));
         let progress = blocking(move || evaluate(&shared, &view, &changes)).await;
+        // A single failure can end a deployment, and its output arrives a moment later.
+        let lacks_output = |it: &ChangeProgress| {
+            it.outcome == Outcome::RolledBack
+                && it.failure.as_ref().is_some_and(|task| task.output.is_none() && task.exit_code.is_some())
+        };
+        if after.is_some() && output_waits < OUTPUT_WAITS_MAX && progress.changes.iter().any(lacks_output) {
+            output_waits += 1;
+            sleep_until(Instant::now() + PAUSE).await;
+            continue;
+        }
         if after.as_ref() != Some(&progress.tag) || Instant::now() >= deadline {
             return Ok(Json(progress));
         }
@@ -103,7 +119,16 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         let is_counted = |row: &&InstanceRow| change.kind == ChangeKind::Scale || !state.is_outdated(row);
         let rows = state.app_instances(app).filter(|row| state.is_not_listening(row, now));
         let not_listening = rows.filter(is_counted).count();
+        let can_roll_back = facts.can_roll_back;
         let mut progress = progress::progress(change, facts, now);
+        progress.restored_nothing =
+            progress.outcome == Outcome::RolledBack && progress.rolled_back.is_empty();
+        if progress.outcome == Outcome::Running
+            && !can_roll_back
+            && let Some(reason) = state.pull_failure(app)
+        {
+            (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
+        }
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.must_end =
             state.current(app).is_some_and(|it| it.spec.completion == Some(Completion::Required));
@@ -115,6 +140,15 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
                     Some(AppDeployment::of(state, row, current_actions(row).find(|it| it.app == *app)?, now))
                 });
             progress.notes = notes(context, state, app, upgrade.as_ref(), now);
+            progress.unhealthy_task =
+                failures::unhealthy_task(state, app, now).map(|task| task.id.to_string());
+            // After a change of the leader, the upgrade has a problem while its deadline runs again.
+            let is_timed = |it: &Upgrade| {
+                it.paused_since.is_none() && (it.fails_in_seconds.is_some() || it.problem != it.note)
+            };
+            progress.has_deadline = can_roll_back
+                && state.data_work_since(app).is_none()
+                && upgrade.as_ref().and_then(|it| it.upgrade.as_ref()).is_some_and(is_timed);
             progress.upgrade = upgrade.filter(|_| is_detailed);
             progress
                 .upgrade
@@ -146,7 +180,7 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
         let id = ended.replaced_by.as_ref()?;
         state.deployments.get(id).map(|row| &**row).or_else(|| Some(&find_ended(id)?.deployment))
     });
-    let rolled_back = rollback.into_iter().flat_map(|row| &row.changes).take(ROLLED_BACK_MAX);
+    let rolled_back = rollback.into_iter().flat_map(|row| state.restored_apps(row)).take(ROLLED_BACK_MAX);
     let last_failure =
         state.failures.get(&id).filter(|_| status == DeploymentStatus::Failed).and_then(|it| it.tasks.last());
     let app_facts = state.apps.get(app).zip(state.current(app)).map(|(row, current)| {
@@ -166,6 +200,9 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
             fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),
+            has_attempts_left: current.spec.max_attempts().is_some()
+                && row.has_failed_run
+                && running.is_some(),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }
@@ -173,7 +210,7 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
     Facts {
         status,
         reason,
-        rolled_back: rolled_back.map(|change| change.app.to_string()).collect(),
+        rolled_back: rolled_back.map(AppId::to_string).collect(),
         last_failure: last_failure.map(|task| FailedTask::of(state, task)),
         can_roll_back: running.is_some_and(|row| rollback_target(state, row, app).is_some()),
         app: app_facts,
@@ -193,7 +230,8 @@ fn notes(
             row.task.as_ref().filter(|task| task.is_live()).map_or(row.pending_since, |task| task.staged_at),
         )
     };
-    let is_slow = instances().any(|row| !row.is_ready() && waited(row) >= UNREADY_NOTE_DELAY);
+    let is_slow = instances().any(|row| !row.is_ready() && waited(row) >= UNREADY_NOTE_DELAY)
+        || failures::unhealthy_task(state, app, now).is_some();
     let checks = is_slow.then(|| FailingChecks::of_app(state, app)).flatten().map(|checks| {
         Note::new(
             if checks.has_result { NoteCode::HealthCheckFails } else { NoteCode::HealthCheckPending },
@@ -204,6 +242,9 @@ fn notes(
     notes.extend(
         brake_note(state, app).map(|message| Note::new(NoteCode::Brake, message)).into_iter().chain(checks),
     );
+    notes.extend(failures::service_down(state, app, now));
+    notes
+        .extend(state.describe_long_work(app, now).map(|message| Note::new(NoteCode::LongDataWork, message)));
     if instances().any(|row| row.is_pending() && waited(row) >= PENDING_NOTE_DELAY) {
         let explanation = explain(state, app, &context.ineligible_agents(state), now, context.strategy);
         notes.extend(explanation.and_then(|it| Explanation::summary(&it).no_agent_fits()));

@@ -50,6 +50,8 @@ pub struct AppFacts {
     pub failure: Option<FailedTask>,
     /// Whether starts have failed on one agent only, while instances are starting on others.
     pub fails_on_one_agent: bool,
+    /// Whether `maxAttempts` decides when the deployment has failed.
+    pub has_attempts_left: bool,
     /// How long the youngest task has been running.
     pub shortest_run: Duration,
     /// How long it must run, unless `instances` takes that into account.
@@ -90,7 +92,10 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
             let min_run = if cursor.failures > 0 { app.min_run.max(STABLE_TIME) } else { app.min_run };
             let is_stable =
                 cursor.settled_since.is_some_and(|at| now.since(at).max(app.shortest_run) >= min_run);
-            let is_down = instances.ready == 0 && instances.desired > 0 && !app.fails_on_one_agent;
+            let is_down = instances.ready == 0
+                && instances.desired > 0
+                && !app.fails_on_one_agent
+                && !app.has_attempts_left;
             match () {
                 () if cursor.output_awaited_since.is_some() => Outcome::Running,
                 () if is_down && cursor.failures >= FAILURES_MAX && !facts.can_roll_back => {

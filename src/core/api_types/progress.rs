@@ -90,11 +90,20 @@ pub struct ChangeProgress {
     pub version: String,
     pub cursor: Cursor,
     pub outcome: Outcome,
-    /// Why it was rolled back.
+    /// Why it was rolled back, or cannot get its image.
     pub reason: Option<String>,
     /// The apps that the rollback has restored, beginning with the one that failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rolled_back: Vec<String>,
+    /// A migration has ended the deployment, and no app had a version to go back to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restored_nothing: bool,
+    /// A deadline is running, at which the upgrade is rolled back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_deadline: bool,
+    /// A running task of the new version that fails its health check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unhealthy_task: Option<String>,
     pub instances: InstanceProgress,
     /// Those of the ready instances that have no checks and have not opened their ports. The outcome does not depend on it.
     pub not_listening: usize,
@@ -178,6 +187,10 @@ pub enum NoteCode {
     HealthCheckPending,
     NotReady,
     NoAgentFits,
+    /// The old version has stopped, and the new one fails.
+    ServiceDown,
+    /// A migration or a start that no deadline stops takes long.
+    LongDataWork,
     /// Sent by another release.
     #[default]
     #[serde(other)]

@@ -1,0 +1,49 @@
+//! What a client must know early about an upgrade that is failing.
+
+use std::time::Duration;
+
+use platformd_core::api_types::progress::{Note, NoteCode};
+use platformd_core::domain::{AppId, TaskState, Timestamp};
+use platformd_core::state::{ClusterState, TaskRow};
+
+/// Checks fail for some seconds at most starts.
+const START_TIME: Duration = Duration::from_secs(10);
+
+/// A task of the current configuration that has never been healthy, and has had a failure that is worth showing.
+pub(super) fn unhealthy_task<'a>(
+    state: &'a ClusterState,
+    app: &'a AppId,
+    now: Timestamp,
+) -> Option<&'a TaskRow> {
+    state.current(app).filter(|current| !current.spec.health_checks.is_empty())?;
+    let mut tasks =
+        state.app_instances(app).filter(|row| !state.is_outdated(row)).filter_map(|row| row.task.as_ref());
+    tasks.find(|task| {
+        // Agents report failures within the grace period as the task's message.
+        let is_late =
+            !task.status.message.is_empty() && task.started_at.is_some_and(|at| now.since(at) >= START_TIME);
+        task.status.state == TaskState::Running
+            && task.ready_at.is_none()
+            && (is_late || task.is_healthy() == Some(false))
+    })
+}
+
+pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<Note> {
+    let (row, current) = state.apps.get(app).zip(state.current(app))?;
+    let rollout = row.rollout.as_ref().filter(|_| row.last_good.is_some() && !current.is_migration())?;
+    let is_failing = rollout.failures > 0 || unhealthy_task(state, app, now).is_some();
+    let is_up =
+        state.app_instances(app).any(|row| row.is_ready() || (state.is_outdated(row) && state.serves(row)));
+    if !is_failing || is_up {
+        return None;
+    }
+    let mut message = format!(
+        "is down: no old instance serves, and no new one is healthy; 'platformd rollback {app}' goes back now"
+    );
+    if current.spec.is_exclusive_writer() {
+        message.push_str(
+            ". If two versions may share its data, 'x-platformd: {overlap: true}' keeps the old one serving",
+        );
+    }
+    Some(Note::new(NoteCode::ServiceDown, message))
+}
