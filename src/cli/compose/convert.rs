@@ -10,6 +10,7 @@ mod mounts;
 mod networks;
 mod ports;
 mod process;
+mod safeguards;
 #[cfg(test)]
 mod tests;
 mod traefik;
@@ -91,6 +92,8 @@ pub struct Cluster {
     pub directories: ProjectDirectories,
     /// Whether the masters know `keep` and `directories` of a request, which came with 0.4.0.
     pub can_record_directories: bool,
+    /// Whether the masters know the options of upgrades that came with 0.4.0. `None` without a cluster.
+    pub has_safeguards: Option<bool>,
     pub has_memory_quota: bool,
     /// The host name of each agent, which is often an address, and the name of its machine.
     pub machines: BTreeMap<String, String>,
@@ -257,6 +260,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         converted.secrets.append(&mut app.secrets);
         converted.services.push(app.finish(ports));
     }
+    safeguards::add(whole, &mut converted.services, inputs.cluster);
     if converted.secrets.len() > SECRETS_MAX {
         whole.error(format!(
             "their secret variables and mounted files make {} secrets; use at most {SECRETS_MAX}, or split the project",

@@ -56,6 +56,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         api_ports: BTreeSet::new(),
         directories,
         can_record_directories,
+        has_safeguards: Some(can_record_directories),
         has_memory_quota,
         machines,
         architectures,

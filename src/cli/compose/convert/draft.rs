@@ -122,7 +122,7 @@ pub(super) fn find_origin<'m, T>(origins: &'m BTreeMap<String, T>, path: &str) -
     parent.or_else(part).map(|(_, origin)| origin)
 }
 
-fn entry<'v>(map: &'v mut Value, name: &str) -> &'v mut Value {
+pub(super) fn entry<'v>(map: &'v mut Value, name: &str) -> &'v mut Value {
     if !map.is_object() {
         *map = Map::new().into();
     }

@@ -17,7 +17,7 @@ const CHECK_SECONDS: u32 = 30;
 const CHECK_RETRIES: u32 = 3;
 
 /// Compose replaces no container whose check fails, so files rarely have a `start_period` that suffices.
-const GRACE_SECONDS_MIN: u32 = 300;
+pub(super) const GRACE_SECONDS_MIN: u32 = 300;
 
 /// Keys whose values, or items, are those of a parameter.
 const PARAMETERS: [(&str, &str); 22] = [
@@ -78,6 +78,7 @@ impl<'a> Draft<'a> {
         match policy.text().as_deref() {
             Some("always") => self.set("/container/docker/forcePullImage", true, policy),
             None | Some("missing" | "if_not_present" | "build") => {}
+            Some("never") => policy.warn("has no effect; an image that the agent lacks is pulled"),
             Some(_) => {
                 policy.warn("has no effect; each new version pulls its tag, and so does 'deploy --pull'");
             }
