@@ -96,7 +96,7 @@ impl ClusterState {
     /// The instances of an app that have an [`awaited_pull`](Self::awaited_pull).
     pub fn awaiting_pull<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = &'a InstanceRow> {
         let may_wait = |it: &&AppVersion| {
-            it.spec.image().is_some() && (it.spec.stops_first() || it.spec.name_in_project(app).is_some())
+            it.spec.image().is_some() && (it.spec.stops_first() || self.passes_on_image_volumes(it))
         };
         let rows = self.current(app).filter(may_wait).into_iter().flat_map(|_| self.app_instances(app));
         rows.filter(|row| self.awaited_pull(row).is_some())

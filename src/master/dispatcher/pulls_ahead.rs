@@ -71,8 +71,8 @@ impl SentPulls {
         }
         let interval = if state.failed_pull(row).is_some() { RETRY_INTERVAL } else { REPEAT_INTERVAL };
         self.0.insert((task.id.clone(), config), now + interval);
-        let of_pod = new.spec.pod.iter().flat_map(|pod| &pod.containers).map(|container| &container.spec);
-        let launches = of_pod.chain([&new.spec]).enumerate().filter_map(|(at, spec)| {
+        let of_pod = Vec::from_iter(new.spec.containers().map(|(_, spec)| spec));
+        let launches = of_pod.iter().chain([&new.spec]).enumerate().filter_map(|(at, spec)| {
             let mut container =
                 launch_container(&row.app, spec, spec.container.as_ref()?, state.pinned_images(new))?;
             container.volumes.clear();
