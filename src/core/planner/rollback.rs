@@ -174,6 +174,9 @@ pub fn rollout_failure(
     if counts.new_ready >= target || rollout.paused.is_some() {
         return Ok(None); // Only old instances are left to stop, or the upgrade is paused.
     }
+    if is_behind_data_work(state, rollout, app) {
+        return Ok(None);
+    }
     let health_due = health_failure(state, current, now, leading_since)?;
     let deadline = current.spec.upgrade.options.deadline();
     let due = progress_since(rollout, leading_since).plus(deadline);
@@ -202,6 +205,16 @@ fn failures_of_version(
     let is_first_try = row.failed_starts.len() == 1 && worst.count <= target && state.agents.len() > 1;
     let is_excused = is_first_try || state.runs_elsewhere(&row.id, &worst.agent, now);
     rollout.failures.saturating_sub(if is_excused { worst.count } else { 0 })
+}
+
+/// Whether the step of an app has finished, in a deployment that may last for hours. Its deadline has passed by then, so a
+/// single failed check of a busy database would roll it back.
+fn is_behind_data_work(state: &ClusterState, rollout: &Rollout, app: &AppId) -> bool {
+    state.deployments.get(&rollout.deployment).is_some_and(|deployment| {
+        let mut versions = deployment.actions().filter_map(|action| state.current(&action.app));
+        remaining_apps(deployment).all(|other| other != app)
+            && versions.any(|it| it.spec.upgrade.options.waits_for_data_work())
+    })
 }
 
 fn failed_start(state: &ClusterState, row: &AppRow) -> Option<String> {

@@ -19,7 +19,7 @@ pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
              and a migration is repeated if it fails and stopped if it is slow",
         );
     }
-    if cluster.has_safeguards != Some(true) {
+    if cluster.has_safeguards != Some(true) || keys.has_errors() {
         return;
     }
     let all: Vec<_> = services.iter().map(|service| options(keys, service, services)).collect();
