@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DockerImage, RunSpec, TaskId};
+use super::{DockerImage, RunSpec, SpecVersion, TaskId};
 
 /// The registry of names that have none.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 /// Docker allows 255 bytes for the repository and 128 for the tag. The rest is for a digest.
 pub const IMAGE_NAME_BYTES_MAX: usize = 600;
+
+/// Has the digest for which `deploy --pull` has last upgraded the app. Its change resolves the tag despite `keepImage`.
+pub const PULLED_LABEL: &str = "compose.pulled";
 
 /// Maximum number of unused images per message. The rest wait for a later one.
 pub const UNUSED_IMAGES_MAX: usize = 512;
@@ -134,6 +137,17 @@ pub struct PullProgress {
     /// Compressed size of the layers whose download has begun.
     pub total_bytes: u64,
     pub extracted_bytes: u64,
+}
+
+/// The end of a pull that precedes the stop of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullResult {
+    /// The task that is to be replaced.
+    pub task: TaskId,
+    /// The configuration whose images were pulled.
+    pub config: SpecVersion,
+    /// The digests of the tags that were resolved, or a message for users.
+    pub outcome: Result<ImageDigests, String>,
 }
 
 /// An image that an agent has pulled and that no container uses.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use super::Intent;
 use super::advance::advance;
+use super::migrations::{final_failure, remaining_apps};
 use super::restore::roll_back;
 use super::rollout::rollout_counts;
-use super::unready::unready_reason;
+use super::unready::{health_failure, unready_reason};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Level, Rollout, RolloutPhase, TaskState,
     Timestamp, VersionErrorRates,
@@ -50,7 +51,10 @@ pub fn advance_deployments(
             failed_requests(app).map_or(Ok(due), |rates| Err(rates.to_string()))
         };
         let mut deadline = None;
-        let mut rollback = None;
+        // A migration also fails at its first deployment, which is no upgrade.
+        let mut rollback = remaining_apps(deployment)
+            .filter(|_| !deployment.is_rollback)
+            .find_map(|app| roll_back(state, deployment, app, &final_failure(state, app)?, ids, now));
         for app in deployment.plan.upgraded_apps() {
             match failure(app) {
                 Ok(due) => deadline = deadline.into_iter().chain(due).min(),
@@ -138,9 +142,16 @@ pub fn rollout_failure(
     leading_since: Timestamp,
 ) -> Result<Option<Timestamp>, String> {
     let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return Ok(None) };
+    if let Some(reason) = state.pull_failure(app) {
+        return Err(reason);
+    }
     let Some(rollout) = &row.rollout else { return Ok(None) };
     let target = current.spec.instances;
-    if failures_of_version(state, row, rollout, target, now) >= target.max(FAILURES_MIN) {
+    if state.data_work_since(app).is_some() {
+        return Ok(None);
+    }
+    let attempts = current.spec.max_attempts().unwrap_or(1).saturating_mul(target);
+    if failures_of_version(state, row, rollout, target, now) >= attempts.max(FAILURES_MIN) {
         let last = row.last_failure.as_ref().filter(|failure| failure.version >= current.last_config_change);
         let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));
@@ -163,14 +174,18 @@ pub fn rollout_failure(
     if counts.new_ready >= target || rollout.paused.is_some() {
         return Ok(None); // Only old instances are left to stop, or the upgrade is paused.
     }
+    if is_behind_data_work(state, rollout, app) {
+        return Ok(None);
+    }
+    let health_due = health_failure(state, current, now, leading_since)?;
     let deadline = current.spec.upgrade.options.deadline();
     let due = progress_since(rollout, leading_since).plus(deadline);
     if due > now {
-        return Ok(Some(due));
+        return Ok(Some(health_due.map_or(due, |other| other.min(due))));
     }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
     let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
-    let why = why.or_else(|| failed_start(state, row));
+    let why = why.or_else(|| failed_start(state, row)).or_else(|| stalled_pull(state, app));
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     Err(format!(
         "{ready} of {target} new instances are ready, and no other one became ready for {seconds} s{why}"
@@ -192,10 +207,25 @@ fn failures_of_version(
     rollout.failures.saturating_sub(if is_excused { worst.count } else { 0 })
 }
 
+/// Whether the step of an app has finished, in a deployment that may last for hours. Its deadline has passed by then, so a
+/// single failed check of a busy database would roll it back.
+fn is_behind_data_work(state: &ClusterState, rollout: &Rollout, app: &AppId) -> bool {
+    state.deployments.get(&rollout.deployment).is_some_and(|deployment| {
+        let mut versions = deployment.actions().filter_map(|action| state.current(&action.app));
+        remaining_apps(deployment).all(|other| other != app)
+            && versions.any(|it| it.spec.upgrade.options.waits_for_data_work())
+    })
+}
+
 fn failed_start(state: &ClusterState, row: &AppRow) -> Option<String> {
     let failed = row.failed_starts.iter().rfind(|it| !it.has_recovered)?;
     let hostname = &state.agents.get(&failed.agent)?.info.hostname;
     Some(format!("the last start on {hostname} failed: {}", failed.message))
+}
+
+fn stalled_pull(state: &ClusterState, app: &AppId) -> Option<String> {
+    let row = state.upgraded_with(app).find_map(|app| state.awaiting_pull(app).next())?;
+    Some(format!("the pull for {} on {} does not advance", row.app, row.task.as_ref()?.hostname))
 }
 
 /// Names a new instance whose agent is still preparing it.

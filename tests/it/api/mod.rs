@@ -45,6 +45,7 @@ mod quotas;
 mod releases;
 mod retries;
 mod routes;
+mod safeguards;
 mod secrets;
 mod serving;
 mod status;

@@ -4,11 +4,9 @@ use serde_json::json;
 
 use super::draft::Draft;
 use super::field::Field;
+use platformd_core::domain::image::PULLED_LABEL;
 use platformd_core::domain::like::ENTRYPOINT_ARGS_LABEL;
 use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, secret_name};
-
-/// Has the digest for which `--pull` has last upgraded the app. Its change makes a new version.
-const PULLED_LABEL: &str = "compose.pulled";
 
 /// Variables with one of these in their names become secrets.
 const SECRET_WORDS: [&str; 4] = ["PASS", "SECRET", "TOKEN", "KEY"];
@@ -19,7 +17,7 @@ const CHECK_SECONDS: u32 = 30;
 const CHECK_RETRIES: u32 = 3;
 
 /// Compose replaces no container whose check fails, so files rarely have a `start_period` that suffices.
-const GRACE_SECONDS_MIN: u32 = 300;
+pub(super) const GRACE_SECONDS_MIN: u32 = 300;
 
 /// Keys whose values, or items, are those of a parameter.
 const PARAMETERS: [(&str, &str); 22] = [
@@ -80,6 +78,7 @@ impl<'a> Draft<'a> {
         match policy.text().as_deref() {
             Some("always") => self.set("/container/docker/forcePullImage", true, policy),
             None | Some("missing" | "if_not_present" | "build") => {}
+            Some("never") => policy.warn("has no effect; an image that the agent lacks is pulled"),
             Some(_) => {
                 policy.warn("has no effect; each new version pulls its tag, and so does 'deploy --pull'");
             }

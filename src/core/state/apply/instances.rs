@@ -58,6 +58,8 @@ pub(super) fn insert_pending(
         relocation_reason: None,
         has_volumes: false,
         is_finished: is_run_before(state, owner),
+        has_failed: false,
+        pull: None,
     };
     record.instance_event(&row, InstanceChange::Created);
     state.instances.insert(id.clone(), row);
@@ -111,6 +113,7 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
         return detach(state, id, record);
     }
     forget_volumes(state, id);
+    state.record_prepared_agent(id);
     if let Some(row) = state.instances.remove(id) {
         if let Some(task) = &row.task {
             state.by_agent.remove(&task.agent, id);
@@ -248,7 +251,9 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
             let is_desired = row.goal == Goal::Running && !row.expunged && row.owner().can_relocate();
-            let can_leave = row.relocation_reason.is_none() && !state.stays_with_data(row);
+            let can_leave = row.relocation_reason.is_none()
+                && !state.stays_with_data(row)
+                && state.max_attempts(row).is_none();
             row.is_live() && is_reachable && is_desired && can_leave
         };
         if !state.instances.get(id).is_some_and(|row| can_relocate(row)) {

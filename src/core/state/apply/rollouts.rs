@@ -28,7 +28,7 @@ pub(super) fn adopt_instances(
     let desired_count = usize::try_from(current.spec.instances).unwrap_or(usize::MAX);
     let (desired, other): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state
         .app_instances(app)
-        .filter(|row| state.config_of(row) == Some(config))
+        .filter(|row| state.config_of(row) == Some(config) && !row.has_failed)
         .partition(|row| row.goal == Goal::Running);
     let missing = desired_count.saturating_sub(desired.iter().filter(|row| row.is_counted()).count());
     let draining = other.into_iter().filter(|row| state.can_stay(row)).take(missing);
@@ -75,6 +75,13 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
     if !starts_without_traffic {
         configs.insert(config);
     }
+    // An instance that has crashed does not show that the app runs without its ports.
+    let may_listen = |row: &InstanceRow| {
+        row.task.as_ref().is_some_and(|task| task.ready_at.is_some() || task.attempt > 1 || !task.is_live())
+    };
+    let expects_listening = strategy.options.healthy_deadline.is_some()
+        && !deployment.is_rollback
+        && state.app_instances(app).any(may_listen);
     let rollout = Rollout {
         deployment: deployment.id.clone(),
         phase: if starts_without_traffic { RolloutPhase::Starting } else { RolloutPhase::Replacing },
@@ -85,6 +92,8 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         fallback: None,
         paused: None,
         baseline: None,
+        prepared_agents: Vec::new(),
+        expects_listening,
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);
