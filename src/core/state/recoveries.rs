@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Absence, ClusterState, InstanceRow, LostVolume, PersistentVolume, Table};
-use crate::domain::{AgentId, AppId, AppVersion, Backup, Completion, InstanceId, Level, Timestamp};
+use crate::domain::{AgentId, AppId, AppVersion, Backup, InstanceId, Level, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -128,7 +128,7 @@ impl Recovery {
 
 impl AppVersion {
     pub fn is_migration(&self) -> bool {
-        self.spec.completion == Some(Completion::Required)
+        self.spec.is_migration()
     }
 }
 
