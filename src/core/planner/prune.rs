@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use super::replaces_instances;
 use crate::domain::group::is_in_group;
 use crate::domain::{Action, ActionKind, AppId, AppVersion, Level, Plan, PortDemand, RunSpec, Scalar, Step};
-use crate::state::{AppChange, ClusterState};
+use crate::state::{AppChange, ClusterState, DeploymentRow};
 
 /// Whether a later step of a running deployment deletes the app.
 pub(super) fn awaits_removal(state: &ClusterState, app: &AppId) -> bool {
-    let mut actions = state.app_deployments(app).flat_map(|row| row.actions());
+    let mut actions = state.app_deployments(app).flat_map(DeploymentRow::actions);
     state.apps.contains(app) && actions.any(|action| action.app == *app && action.kind == ActionKind::Stop)
 }
 
