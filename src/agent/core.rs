@@ -19,6 +19,7 @@ mod ports;
 pub(super) mod readiness;
 pub(super) mod record;
 mod removal;
+pub(super) mod secret_mask;
 pub(super) mod task;
 pub(super) mod task_reload;
 pub(super) mod task_start;
@@ -225,7 +226,8 @@ impl AgentCore {
             Input::TaskStarted { task, result } => {
                 self.with_task(&task, |task| task.on_started(result, batch));
             }
-            Input::TaskEnded { task, result } => {
+            Input::TaskEnded { task, mut result } => {
+                self.hide_secrets(&task, result.iter_mut().map(|ended| &mut ended.message));
                 let boot_id = self.info.incarnation.boot_id.clone();
                 self.with_task(&task, |task| task.on_wait_finished(result, &boot_id, batch));
             }
@@ -240,10 +242,12 @@ impl AgentCore {
             Input::ExecutorCalled { executor, call } => self.on_executor_call(&executor, call, batch),
             Input::VolumesListed(volumes) => self.report_volumes(volumes, batch),
             Input::VolumesChanged => batch.act(Effect::ListVolumes),
-            Input::ProbeFinished { task, result } => {
+            Input::ProbeFinished { task, mut result } => {
+                self.hide_secrets(&task, result.failure.iter_mut().chain(&mut result.response));
                 self.with_task(&task, |task| task.on_probe_finished(&result, batch));
             }
-            Input::ReadinessChecked { task, result } => {
+            Input::ReadinessChecked { task, mut result } => {
+                self.hide_secrets(&task, result.last_response.iter_mut().map(|response| &mut response.body));
                 self.with_task(&task, |task| task.on_readiness_checked(result, batch));
             }
             Input::PortsChecked { task, is_listening } => {

@@ -389,8 +389,8 @@ impl EventLoop {
             Effect::WaitForTask(handle) => self.operations.wait(handle),
             Effect::StopTask { handle, grace } => self.operations.stop(handle, grace),
             Effect::ReloadTask { handle, launch } => self.operations.reload(handle, launch),
-            Effect::CollectEvidence { handle, responses } => {
-                self.operations.collect_evidence(handle, responses);
+            Effect::CollectEvidence { handle, responses, mask } => {
+                self.operations.collect_evidence(handle, responses, mask);
             }
             Effect::RemoveTask(handle) => self.operations.remove(handle),
             Effect::ListTasks => {

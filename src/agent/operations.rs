@@ -20,6 +20,7 @@ use super::checks::health::{self, HealthProbe, PROBES_MAX};
 use super::checks::readiness_probe::probe_until_ready;
 use super::core::effect::{Input, PortInUse, Timer};
 use super::core::readiness;
+use super::core::secret_mask::SecretMask;
 use super::driver::image_store::ImageVolumeStore;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
@@ -207,11 +208,17 @@ impl Operations {
         });
     }
 
-    pub(super) fn collect_evidence(&mut self, handle: TaskHandle, responses: Vec<FailedResponse>) {
+    pub(super) fn collect_evidence(
+        &mut self,
+        handle: TaskHandle,
+        responses: Vec<FailedResponse>,
+        mask: SecretMask,
+    ) {
         let (driver, permits) = (self.driver.clone(), self.output_permits.clone());
         self.spawn(async move {
             let _permit = permits.acquire().await;
-            let evidence = evidence::collect(&*driver, &handle, responses).await;
+            let mut evidence = evidence::collect(&*driver, &handle, responses).await;
+            mask.apply(&mut evidence.output);
             Input::EvidenceCollected { task: handle.task, evidence }
         });
     }

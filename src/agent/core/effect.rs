@@ -160,6 +160,8 @@ pub(crate) enum Effect {
     CollectEvidence {
         handle: TaskHandle,
         responses: Vec<FailedResponse>,
+        /// The task may be removed before its output has been read.
+        mask: super::secret_mask::SecretMask,
     },
     /// Removes the files or the container of an ended task.
     RemoveTask(TaskHandle),

@@ -257,7 +257,8 @@ impl Task {
         if exit.is_some() && state != TaskState::Lost && (self.record.stop.is_none() || is_unhealthy) {
             let responses = std::mem::take(&mut self.failed_responses).into_iter();
             let responses = responses.map(|(check, body)| FailedResponse { check, body }).collect();
-            batch.act(Effect::CollectEvidence { handle: self.record.handle_or_id_only(), responses });
+            let mask = super::secret_mask::SecretMask::of(&self.record.launch);
+            batch.act(Effect::CollectEvidence { handle: self.record.handle_or_id_only(), responses, mask });
         }
     }
 

@@ -99,3 +99,25 @@ fn trace_shows_no_password_token_login_or_key() {
         }
     }
 }
+
+#[test]
+fn quotes_no_secret_of_a_task_that_has_crashed() {
+    let (cluster, _) = Cluster::start_secured();
+    cluster.set("/shop/db", format!("postgres://shop:{MARKED}@db"));
+    let app = json!({
+        "id": "/shop/web", "cmd": "echo \"without the host: ${DB%@*}\"; echo \"cannot connect to $DB\" >&2; exit 1",
+        "cpus": 0.1, "mem": 32, "secrets": {"db": {"source": "/shop/db"}}, "env": {"DB": {"secret": "db"}},
+    });
+    cluster.write_private("web.json", &app.to_string());
+    // Each command also checks that its output lacks the value.
+    cluster.expect("deploy web.json", 6, "cannot connect to ***");
+    eventually("the last lines arrive", || {
+        cluster
+            .run(&["status", "shop/web"], b"")
+            .1
+            .contains("without the host: postgres://shop:***")
+            .then_some(())
+    });
+    cluster.expect("events -o wide", 0, "cannot connect to ***");
+    assert_unmarked("the log of the agent", cluster.agent.as_ref().unwrap().text().as_bytes());
+}
