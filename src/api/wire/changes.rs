@@ -8,6 +8,7 @@ use super::definitions::full_json;
 use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
 };
+use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{ActionKind, AppId, GroupSettings, RunSpec, SpecVersion};
 use platformd_core::state::{ClusterState, InstanceRow};
 use platformd_master::service::{Preview, StartedDeployment, release_info};
@@ -89,13 +90,31 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
             (Some(current), Some(new)) => changed_secrets(&current.spec, new),
             _ => Vec::new(),
         };
-        PlannedChange {
-            replaces_instances: it.replaces_instances,
-            secrets,
-            ..change(it.app.as_str(), before, after)
+        let mut planned = change(it.app.as_str(), before, after);
+        for spec in state.current(&it.app).map(|current| &current.spec).into_iter().chain(&it.spec) {
+            hide_secrets(spec, &mut planned.fields);
         }
+        PlannedChange { replaces_instances: it.replaces_instances, secrets, ..planned }
     });
     groups.chain(apps).collect()
+}
+
+/// Differences end up in the logs of CI. A field that is secret in one version is hidden in both.
+fn hide_secrets(spec: &RunSpec, fields: &mut [FieldChange]) {
+    let is_within = |path: &str, parent: &str| {
+        path.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '(']))
+    };
+    for field in fields {
+        let mut hidden = spec.labels.get(HIDDEN_FIELDS_LABEL).into_iter().flat_map(|paths| paths.split(','));
+        let is_hidden = hidden.any(|path| is_within(&field.path, path) || is_within(path, &field.path));
+        let is_variable =
+            field.path.strip_prefix("/env/").is_some_and(|name| spec.env_secrets.contains_key(name));
+        for value in [&mut field.from, &mut field.to] {
+            if is_hidden && !value.is_null() || is_variable && value.is_string() {
+                *value = json!("(hidden)");
+            }
+        }
+    }
 }
 
 pub(crate) fn change(id: &str, before: Option<Value>, after: Option<Value>) -> PlannedChange {

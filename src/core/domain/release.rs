@@ -6,6 +6,9 @@ use super::{AppData, AppId, Completion, Millionths, Port, RunSpec, secret_name};
 /// `/shop/compose/web/env.DB_PASSWORD`. Others, such as `/shop/tls-key`, are the user's.
 pub const SECRETS_GROUP: &str = "compose";
 
+/// Has the paths of the fields that contain a secret, separated by commas. No difference shows their values.
+pub const HIDDEN_FIELDS_LABEL: &str = "compose.hidden-fields";
+
 /// Where Compose and Swarm mount secrets, as opposed to configuration files.
 const CREDENTIALS_DIRECTORY: &str = "/run/secrets/";
 

@@ -13,6 +13,7 @@ use super::pod::PodSpec;
 use super::policy::{Backoff, KillSelection, UnreachableStrategy, UpgradeStrategy};
 use super::preferences::{Preferences, Strategy, ValueMatch};
 use super::readiness_check::ReadinessCheck;
+use super::release::HIDDEN_FIELDS_LABEL;
 use super::residency::Residency;
 use super::resources::{ResourceLimits, Scalar};
 use super::role::{ANY_ROLE, AcceptedRoles};
@@ -206,6 +207,11 @@ impl RunSpec {
         scaled.backup.clone_from(&self.backup);
         scaled.checks_name_host = self.checks_name_host;
         scaled.port_origins.clone_from(&self.port_origins);
+        // It concerns only what clients print, so a database gains it without a restart.
+        scaled.labels.remove(HIDDEN_FIELDS_LABEL);
+        if let Some(paths) = self.labels.get(HIDDEN_FIELDS_LABEL) {
+            scaled.labels.insert(HIDDEN_FIELDS_LABEL.to_owned(), paths.clone());
+        }
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }
 
