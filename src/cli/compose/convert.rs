@@ -14,6 +14,7 @@ mod safeguards;
 #[cfg(test)]
 mod tests;
 mod traefik;
+mod variables;
 mod volume_names;
 
 use std::cell::RefCell;
@@ -47,7 +48,7 @@ const SERVICES_MAX: usize = 256;
 /// Source: the limit of `POST /v1/definitions`.
 const SECRETS_MAX: usize = 256;
 
-const TOP_KEYS: &str = "configs include models name networks secrets services version volumes";
+const TOP_KEYS: &str = "configs include models name networks secrets services version volumes x-platformd";
 
 /// All keys of a service in the Compose specification.
 const SERVICE_KEYS: &str = "annotations attach blkio_config build cap_add cap_drop cgroup cgroup_parent command configs \
@@ -222,6 +223,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
     let aliases = networks::aliases(&services, &ids);
     let service_ports = ports::ServicePorts::new(&services, &ids, inputs);
     let names = volume_names::VolumeNames::new(root, inputs);
+    let secret_variables = variables::SecretVariables::new(root, inputs);
     let mut shared = mounts::SharedMounts::new(names.by_key);
     let builds = inputs.built.map(|_| build::plan(root, &services, &ids, inputs)).unwrap_or_default();
     let mut converted = Converted {
@@ -244,7 +246,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         app.add_labels();
         app.add_image(is_complete, converted.builds.iter().any(|build| build.apps.contains(id)));
         app.add_command();
-        app.add_environment();
+        app.add_environment(&secret_variables);
         app.add_options();
         app.add_check(awaited("service_healthy"));
         app.add_dependencies(&ids);
@@ -259,6 +261,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         app.add_completion(awaited("service_completed_successfully"));
         app.add_upgrade();
         app.add_extension();
+        app.warn_about_exposed_secrets(&secret_variables);
         converted.secrets.append(&mut app.secrets);
         converted.services.push(app.finish(ports));
     }

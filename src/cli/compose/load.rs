@@ -101,6 +101,7 @@ pub fn load_with_stdin(
         disabled_services,
         relative_paths,
         incomplete_values: std::mem::take(&mut reader.incomplete_values),
+        substitutions: std::mem::take(&mut reader.substitutions),
     };
     (!reader.is_exhausted()).then_some(project)
 }

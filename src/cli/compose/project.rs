@@ -34,6 +34,15 @@ pub struct Project {
     pub relative_paths: BTreeSet<PathBuf>,
     /// The texts in which a variable was not set. A line may have several values.
     pub incomplete_values: BTreeSet<(Place, String)>,
+    /// In the order in which they were made.
+    pub substitutions: Vec<Substitution>,
+}
+
+/// A text into which the values of variables were inserted. It has no `Debug`, since they may be secret.
+pub struct Substitution {
+    pub place: Place,
+    pub result: String,
+    pub variables: BTreeMap<String, String>,
 }
 
 /// The place of a map's value is the line of its key.

@@ -1,5 +1,7 @@
 //! Releases of a Compose project, through the command line, on a cluster whose agents are simulated.
 
+mod secret_variables;
+
 use std::process::Stdio;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The definition of one app while it is built, with the key that each part comes from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -21,6 +21,8 @@ pub(super) struct Draft<'a> {
     pub(super) json: Value,
     /// The values of the secrets that the definition brings.
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
+    /// The paths of the fields that contain a secret.
+    pub(super) hidden_fields: BTreeSet<String>,
     /// By the paths that violations have.
     origins: BTreeMap<String, Field<'a>>,
 }
@@ -28,7 +30,16 @@ pub(super) struct Draft<'a> {
 impl<'a> Draft<'a> {
     pub(super) fn new(id: AppId, service: Field<'a>, inputs: &'a Inputs<'a>) -> Self {
         let (json, current) = (json!({ "id": id }), inputs.cluster.apps.get(&id));
-        Self { id, service, inputs, current, json, secrets: BTreeMap::new(), origins: BTreeMap::new() }
+        Self {
+            id,
+            service,
+            inputs,
+            current,
+            json,
+            secrets: BTreeMap::new(),
+            hidden_fields: BTreeSet::new(),
+            origins: BTreeMap::new(),
+        }
     }
 
     /// The last segment of the id.
@@ -90,30 +101,6 @@ impl<'a> Draft<'a> {
         let source = self.store_secret(&name, value, origin);
         self.insert("/secrets", &name, json!({ "source": source }), origin);
         name
-    }
-
-    /// Keeps the secret that the app has for `variable`, if the new value lacks a variable that is not set. That is usual
-    /// in a checkout without `.env`.
-    pub(super) fn keep_stored_secret(&mut self, variable: Field<'a>) -> bool {
-        let name = format!("env.{}", plain_name(variable.key));
-        let Some(source) = self.current.and_then(|current| current.secrets.get(&name)) else { return false };
-        let is_incomplete =
-            |text: String| self.inputs.project.incomplete_values.contains(&(variable.place.clone(), text));
-        let is_unset = variable.node.is_none_or(|node| {
-            node.to_text().is_some_and(|value| {
-                is_incomplete(format!("{}={value}", variable.key)) || is_incomplete(value)
-            })
-        });
-        if !is_unset || !self.inputs.cluster.can_record_directories {
-            return false;
-        }
-        variable.warn(format!(
-            "a variable is not set, so {} keeps its stored secret; set the variable to change that",
-            self.id
-        ));
-        self.insert("/secrets", &name, json!({ "source": source }), variable);
-        self.insert("/env", variable.key, json!({ "secret": name }), variable);
-        true
     }
 
     /// Returns its name in the cluster.

@@ -8,9 +8,6 @@ use platformd_core::domain::image::PULLED_LABEL;
 use platformd_core::domain::like::ENTRYPOINT_ARGS_LABEL;
 use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, secret_name};
 
-/// Variables with one of these in their names become secrets.
-const SECRET_WORDS: [&str; 4] = ["PASS", "SECRET", "TOKEN", "KEY"];
-
 /// Docker's defaults.
 const STOP_SECONDS: u32 = 10;
 const CHECK_SECONDS: u32 = 30;
@@ -127,21 +124,6 @@ impl<'a> Draft<'a> {
         self.parameter("init", init.flag(), init);
         let seconds = if grace.is_set() { grace.seconds().unwrap_or(0) } else { STOP_SECONDS };
         self.set("/taskKillGracePeriodSeconds", seconds, grace);
-    }
-
-    pub(super) fn add_environment(&mut self) {
-        for variable in self.service.get("environment").entries() {
-            if self.keep_stored_secret(variable) {
-                continue;
-            }
-            let Some(value) = variable.raw_text() else { continue };
-            if is_secret(variable.key, &value) {
-                let secret = self.add_secret("env", variable.key, value.into_bytes(), variable);
-                self.insert("/env", variable.key, json!({ "secret": secret }), variable);
-            } else {
-                self.insert("/env", variable.key, value, variable);
-            }
-        }
     }
 
     /// `awaited` is the condition of another service that waits until this one is healthy.
@@ -269,15 +251,4 @@ impl<'a> Draft<'a> {
             );
         }
     }
-}
-
-fn is_secret(name: &str, value: &str) -> bool {
-    let has_password = |url: &str| {
-        let (user, _) = url.rsplit_once('@').unwrap_or_default();
-        user.contains(':') || url.to_ascii_lowercase().contains("password=")
-    };
-    let name = name.to_ascii_uppercase();
-    !value.is_empty()
-        && (SECRET_WORDS.iter().any(|word| name.contains(word))
-            || value.split("://").skip(1).any(has_password))
 }

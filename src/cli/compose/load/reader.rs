@@ -31,6 +31,7 @@ pub(super) struct Reader<'a> {
     pub unset: BTreeSet<String>,
     /// See [`crate::compose::project::Project::incomplete_values`].
     pub incomplete_values: BTreeSet<(Place, String)>,
+    pub substitutions: Vec<crate::compose::project::Substitution>,
     /// The paths that were written as relative ones.
     pub relative_paths: BTreeSet<PathBuf>,
     /// What the YAML parser has found, in all files.
@@ -59,6 +60,7 @@ impl<'a> Reader<'a> {
             failed,
             unset,
             incomplete_values: BTreeSet::new(),
+            substitutions: Vec::new(),
             relative_paths,
             events: 0,
         }
