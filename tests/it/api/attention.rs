@@ -19,7 +19,7 @@ fn api_with(agents: &[&str]) -> TestApi {
     api
 }
 
-struct RandomIds;
+pub(super) struct RandomIds;
 
 impl NewIds for RandomIds {
     fn instance(&mut self, app: &AppId) -> InstanceId {

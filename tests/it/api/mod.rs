@@ -44,6 +44,7 @@ mod proxy;
 mod quotas;
 mod retries;
 mod routes;
+mod safeguards;
 mod secrets;
 mod serving;
 mod status;

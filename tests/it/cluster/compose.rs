@@ -341,3 +341,37 @@ fn dev_runs_a_compose_file() {
     dev.signal(Signal::INT);
     assert!(dev.wait().success(), "{}", dev.text());
 }
+
+#[test]
+fn gives_services_their_safeguards() {
+    let cluster = Cluster::start_with(1, 0, "process", &[]);
+    let shop = Shop::new(cluster.dir.path(), &cluster.http[0], "localhost/app");
+    shop.write(
+        "compose.yaml",
+        "services:
+  a: {image: $IMAGE, volumes: ['data:/data'], healthcheck: {test: 'true', start_period: 20s}}
+  b: {image: localhost/other, volumes: ['data:/data'], healthcheck: {test: 'true'}, x-platformd: {overlap: true}}
+  c: {image: $IMAGE, x-platformd: {completion: required}}
+  d: {image: localhost/other, restart: 'on-failure:4', volumes: ['data:/data'], x-platformd: {completion: required}}
+  e: {image: localhost/third, x-platformd: {completion: required, upgradeStrategy: {deadlineSeconds: 9, maxAttempts: 2}}}
+volumes: {data: {}}
+",
+    );
+    eventually("the level", || {
+        get(&shop.api, "/v1/volumes?app=/shop").filter(|it| it.json()["directories"].is_object())
+    });
+    shop.run("deploy . --detach", 0, &[]);
+    let mut apps = shop.apps().unwrap();
+    let options = apps["apps"].as_array_mut().unwrap().iter_mut().map(|app| {
+        app["upgradeStrategy"].as_object_mut().unwrap().retain(|name, _| !name.ends_with("Capacity"));
+        app["upgradeStrategy"].take()
+    });
+    let expected = json!([
+        {"keepImage": true, "waitForDataWork": true, "startPeriodSeconds": 20},
+        {"healthyDeadlineSeconds": 300},
+        {"keepImage": true, "waitForDataWork": true, "maxAttempts": 1},
+        {"waitForDataWork": true, "maxAttempts": 5},
+        {"deadlineSeconds": 9, "maxAttempts": 2},
+    ]);
+    assert_eq!(options.collect::<Value>(), expected);
+}

@@ -1,5 +1,6 @@
 //! Log entries about the images of versions.
 
+use platformd::domain::image::PullResult;
 use platformd::domain::{ImageDigests, PinnedImages};
 
 use super::*;
@@ -47,4 +48,20 @@ fn reads_log_entry_with_image_digests() {
     let bytes = read_or_write("entry-images.bin", &codec::encode(&entry));
     let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
     assert_eq!(read, entry);
+}
+
+#[test]
+fn reads_log_entry_with_pulls() {
+    let config = SpecVersion(Timestamp::from_millis(1_767_225_600_000));
+    let digests = ImageDigests::from([("web:1".to_owned(), format!("sha256:{}", "0f".repeat(32)))]);
+    let commands = [Ok(digests), Err("manifest unknown".to_owned())].map(|outcome| {
+        let task = TaskId::new("web.instance-00000000-0000-4000-8000-000000000001._app.1");
+        Command::RecordPull {
+            agent: AgentId::new("agent-1"),
+            result: Box::new(PullResult { task, config, outcome }),
+        }
+    });
+    let entry = LogEntry { at: config.0, commands: commands.into() };
+    let bytes = read_or_write("entry-pulls.bin", &codec::encode(&entry));
+    assert_eq!(codec::decode::<LogEntry>("log entry", &bytes).unwrap(), entry);
 }
