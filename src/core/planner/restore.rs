@@ -11,7 +11,9 @@ use crate::domain::Sorting as _;
 use crate::domain::{
     Action, ActionKind, AppData, AppId, AppVersion, Level, Plan, RunSpec, SpecVersion, Step, Timestamp,
 };
-use crate::state::{AppChange, ClusterState, Command, DeploymentRow, GroupChanges, StartDeployment};
+use crate::state::{
+    AppChange, ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment,
+};
 
 /// The reason of a rollback names at most so many apps that stay.
 const NAMED_MAX: usize = 10;
@@ -126,7 +128,7 @@ fn action(app: &AppId, kind: ActionKind) -> Action {
 
 /// Without its deployment, an app would get its instances at once. `None` if it has some already, or is to have none.
 fn keep_stopped(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<AppChange> {
-    let current = state.current(app).filter(|_| !state.app_instances(app).any(|row| row.is_counted()))?;
+    let current = state.current(app).filter(|_| !state.app_instances(app).any(InstanceRow::is_counted))?;
     let mut spec = RunSpec { instances: 0, ..current.spec.clone() };
     // Such an app cannot be scaled. The next deployment brings its placement back.
     spec.placement.take_if(|_| current.spec.is_on_every_agent());
