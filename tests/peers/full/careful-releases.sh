@@ -29,7 +29,7 @@ services:
     command: [sh, -c, "echo opening the data; exec sh /run"]
     environment: {PORT0: "$port", TZ: "\${ZONE:-UTC}"}
     healthcheck: {test: "\${CHECK:-exit 0}", interval: 1s, start_period: 12s}
-    volumes: ["data:/data"]
+    volumes: ["data:/store"]
     network_mode: host
     stop_grace_period: 0s
   migrate:
