@@ -40,14 +40,7 @@ pub fn rollout_progress(
     let wait = strategy.options.duration_of(rollout.phase);
     let failure = rollout_failure(state, app, now, Timestamp::default());
     let is_complete = rollout_counts(state, app, now).new_ready >= current.spec.instances;
-    // Clients replace an upgrade that has a problem without asking.
-    let unready = || {
-        if is_complete || state.data_work_since(app).is_some() {
-            None
-        } else {
-            unready_reason(state, app, now)
-        }
-    };
+    let unready = || if is_complete { None } else { unready_reason(state, app, now) };
     let note = rollout.fallback.as_ref().map(|fallback| fallback.reason().to_owned());
     Some(RolloutProgress {
         phase: rollout.phase,
