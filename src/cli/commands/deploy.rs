@@ -16,6 +16,7 @@ pub use self::project::{LoadedProject, is_project};
 use super::changes::locked;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
+use crate::compose::convert::only_gains_safeguards;
 use crate::compose::load::is_compose;
 use crate::documents::directory::Directory;
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
@@ -159,7 +160,9 @@ fn accepted_changes(response: DeployResponse, flags: &DeployFlags) -> Result<Opt
     let DeployResponse { apps, started, preview, extras, .. } = response;
     if let Some(preview) = preview {
         print(&preview::format(&apps, &preview, &extras))?;
-        let differs = !preview.changes.is_empty() || extras.iter().any(|extra| extra.change.is_some());
+        let is_same = preview.changes.is_empty()
+            || (preview.changes.iter().all(only_gains_safeguards) && is_project(&flags.files));
+        let differs = !is_same || extras.iter().any(|extra| extra.change.is_some());
         return if flags.exit_code && differs {
             Err(ExitError::new(exit_code::DIFFERS, ""))
         } else {

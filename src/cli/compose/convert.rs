@@ -29,6 +29,7 @@ use self::draft::Draft;
 use self::field::Field;
 use self::files::{FileError, Tree};
 pub use self::ports::PublishedPort;
+pub use self::safeguards::only_gains_safeguards;
 use super::SECRETS_GROUP;
 use super::problems::{Place, Problems};
 use super::project::Project;

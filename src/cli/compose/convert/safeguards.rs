@@ -7,8 +7,21 @@ use super::draft::entry;
 use super::field::Field;
 use super::process::GRACE_SECONDS_MIN;
 use super::{Cluster, EXTENSION, Service};
+use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
 use platformd_core::domain::{Completion, FAILURES_MIN, RunSpec};
 use platformd_wire::app::decode_app;
+
+const OPTIONS: [&str; 5] =
+    ["keepImage", "maxAttempts", "waitForDataWork", "startPeriodSeconds", "healthyDeadlineSeconds"];
+
+/// Whether a service that 0.3.0 has deployed would only get these options. Its files have not changed then.
+pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
+    let is_gained = |field: &FieldChange| {
+        field.from.is_null()
+            && field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name))
+    };
+    !change.replaces_instances && !change.fields.is_empty() && change.fields.iter().all(is_gained)
+}
 
 /// `keys` is the map of all services.
 pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
