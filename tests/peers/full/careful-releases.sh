@@ -29,7 +29,7 @@ services:
     command: [sh, -c, "echo opening the data; exec sh /run"]
     environment: {PORT0: "$port", TZ: "\${ZONE:-UTC}"}
     healthcheck: {test: "\${CHECK:-exit 0}", interval: 1s, start_period: 12s}
-    volumes: ["data:/data"]
+    volumes: ["data:/store"]
     network_mode: host
     stop_grace_period: 0s
   migrate:
@@ -78,7 +78,7 @@ check "a mistyped tag stops nothing" survives_typo
 
 survives_typo_in_json() {
     local before stops_first='.upgradeStrategy = {minimumHealthCapacity: 0, maximumOverCapacity: 0}'
-    echo "${login#*:}" | "$binary" registry login "$front" --username "${login%%:*}" --password-stdin
+    echo "${login#*:}" | "$binary" registry login "$front" --username "${login%%:*}"
     run deploy "$(app bot "$images/slow:1" "$stops_first")"
     before=$(task bot)
     (run deploy "$(app bot "$images/slow:typo" "$stops_first")" 2>&1 || true) | grep -F 'manifest unknown'
