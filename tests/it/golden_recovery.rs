@@ -198,15 +198,33 @@ fn reads_log_entry_about_backups_and_moves_of_volumes() {
     let (volume, copy) = (InstanceId::new("db.instance-1"), InstanceId::new("db.instance-2"));
     let (subject, pause) = (BackupSubject::Volume(volume.clone()), Duration::from_secs(2));
     let (url, schedule, timezone) = ("/mnt".into(), "0 3 * * *".into(), "UTC".into());
-    let policy = BackupPolicy { url, schedule, timezone, keep: KeepRule { daily: 1, weekly: 2, monthly: 3 } };
-    let backup = domain::Backup { id: "4f1c09ab".into(), at: AT, volume: volume.clone(), bytes: 9 };
+    let policy = BackupPolicy {
+        url,
+        schedule,
+        timezone,
+        keep: KeepRule { daily: 1, weekly: 2, monthly: 3 },
+        options: Default::default(),
+    };
+    let backup = domain::Backup {
+        id: "4f1c09ab".into(),
+        at: AT,
+        volume: volume.clone(),
+        bytes: 9,
+        tags: Default::default(),
+    };
     let end = |result| BackupChange::End { subject: subject.clone(), job: "j".into(), result };
     let backups = [
         BackupChange::Configure(Some((policy, Sealed::Clear(FileContent::new(b"{}"))))),
         BackupChange::Track { added: vec![subject.clone()], removed: vec![BackupSubject::Cluster] },
         BackupChange::Request(vec![subject.clone()]),
         BackupChange::Start { subject: subject.clone(), agent: agent(1), job: "j".into() },
-        end(Ok(CompletedBackup { backup, pause, is_maintained: true, warning: Some("locked".into()) })),
+        end(Ok(CompletedBackup {
+            backup,
+            pause,
+            is_maintained: true,
+            warning: Some("locked".into()),
+            report: Box::default(),
+        })),
         end(Err(VolumeFailure { message: "slow".into(), exceeded_pause: Some(pause) })),
     ];
     let moves = [
@@ -235,6 +253,47 @@ fn reads_log_entry_about_backups_and_moves_of_volumes() {
 }
 
 #[test]
+fn reads_log_entry_about_findings_of_backups() {
+    use platformd::domain::{
+        self, BackupFindings, BackupPolicy, BackupReport, BackupTags, CompletedBackup, FileContent, KeepRule,
+        StoreOptions,
+    };
+    use platformd::state::{BackupChange, BackupSubject, Sealed};
+    let (url, schedule, timezone) = ("/mnt".into(), "0 3 * * *".into(), "UTC".into());
+    let options = StoreOptions { is_read_only: true, verify: Some(true), adoption: Some((1, AT)) };
+    let policy =
+        BackupPolicy { url, schedule, timezone, keep: KeepRule { daily: 1, weekly: 2, monthly: 3 }, options };
+    let tags = BackupTags {
+        cluster: Some("c-1".into()),
+        is_unpaused: true,
+        is_verified: true,
+        shrunk_after: Some(AT),
+    };
+    let backup = domain::Backup { id: "4f1c09ab".into(), at: AT, volume: instance(1), bytes: 9, tags };
+    let findings = BackupFindings {
+        damage: Some("no pack".into()),
+        damaged: vec!["5c0ffee1".into()],
+        vanished: 2,
+        shrunk_from: Some(backup.clone()),
+    };
+    let report = Box::new(BackupReport {
+        copy_failure: Some("full".into()),
+        verified_at: Some(AT),
+        kept: vec![AT],
+        findings,
+        is_accepted: true,
+    });
+    let completed =
+        CompletedBackup { backup, pause: Duration::ZERO, is_maintained: false, warning: None, report };
+    let changes = [
+        BackupChange::Configure(Some((policy, Sealed::Clear(FileContent::new(b"{}"))))),
+        BackupChange::End { subject: BackupSubject::Cluster, job: "j".into(), result: Ok(completed) },
+        BackupChange::Accept(vec![(BackupSubject::Cluster, "4f1c09ab".into())]),
+    ];
+    check("entry-backup-findings.bin", changes.map(|it| Command::ChangeBackups(Box::new(it))).into());
+}
+
+#[test]
 fn reads_log_entry_about_recoveries() {
     use platformd::state::{Recovery, RecoveryChange, RecoveryPhase};
     let row = Recovery {
@@ -246,6 +305,7 @@ fn reads_log_entry_about_recoveries() {
             at: AT,
             volume: instance(1),
             bytes: 9,
+            tags: Default::default(),
         }),
         only: vec!["data".into()],
         replaced: Some(instance(2)),

@@ -14,6 +14,7 @@
 #[cfg(not(feature = "sim"))]
 mod api;
 #[cfg(not(feature = "sim"))]
+mod backup_expiry;
 mod backups;
 #[cfg(not(feature = "sim"))]
 mod binary;

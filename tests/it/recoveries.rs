@@ -17,7 +17,7 @@ use platformd::testkit::{AppBuilder, TestCluster, an_app};
 use crate::volume_jobs::{both_kinds, hosts, member, report, resident, running};
 
 fn backup(cluster: &TestCluster, id: &str, volume: &InstanceId) -> Backup {
-    Backup { id: id.repeat(8), at: cluster.now(), volume: volume.clone(), bytes: 1 }
+    Backup { id: id.repeat(8), at: cluster.now(), volume: volume.clone(), bytes: 1, tags: Default::default() }
 }
 
 fn accepts(cluster: &mut TestCluster, change: RecoveryChange) -> bool {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use platformd::api_types::volume_backups::BackupOverview;
 use platformd::domain::{
     AgentId, AppId, Backup, BackupOptions, BackupPolicy, BackupStore, ClusterId, CompletedBackup,
-    FileContent, InstanceId, KeepRule, Level, SpecChange, StoredVolume, Timestamp, Volume, VolumeAction,
-    VolumeContent, VolumeFailure, VolumeStatus,
+    FileContent, InstanceId, KeepRule, Level, SpecChange, StoreOptions, StoredVolume, Timestamp, Volume,
+    VolumeAction, VolumeContent, VolumeFailure, VolumeStatus,
 };
-use platformd::planner::volume_backups::{is_backup_overdue, plan_backups};
+use platformd::planner::volume_backups::{backup_context, is_backup_overdue, plan_backups};
 use platformd::planner::volume_moves::{next_drain_move, plan_drain_move, plan_move};
 use platformd::state::{BackupChange, BackupSubject, Command, MoveChange, PersistentVolume, Sealed, codec};
 use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
@@ -233,6 +234,7 @@ fn policy() -> BackupPolicy {
         schedule: "0 3 * * *".into(),
         timezone: "UTC".into(),
         keep: KeepRule::default(),
+        options: Default::default(),
     }
 }
 
@@ -254,9 +256,15 @@ fn pass_hours(cluster: &mut TestCluster, hours: u32, failure: Option<&VolumeFail
                     at: Timestamp::default(),
                     volume: InstanceId::new("v"),
                     bytes: 1,
+                    tags: Default::default(),
                 };
-                let done =
-                    CompletedBackup { backup, pause: Duration::ZERO, is_maintained: false, warning: None };
+                let done = CompletedBackup {
+                    backup,
+                    pause: Duration::ZERO,
+                    is_maintained: false,
+                    warning: None,
+                    report: Box::default(),
+                };
                 let is_volume = subject != BackupSubject::Cluster;
                 started += usize::from(is_volume);
                 let result = failure.filter(|_| is_volume).cloned().map_or(Ok(done), Err);
@@ -293,13 +301,74 @@ fn backs_up_each_night_and_repeats_a_failure_twice() {
 }
 
 #[test]
-fn stops_pausing_after_two_exceeded_pauses_until_the_limit_rises() {
+fn tries_every_night_after_exceeded_pauses() {
     let (mut cluster, _) = backed_up(&[resident()]);
     let exceeded = VolumeFailure { message: "slow".into(), exceeded_pause: Some(Duration::from_secs(60)) };
-    assert_eq!(pass_hours(&mut cluster, 100, Some(&exceeded)), 2);
-    cluster.deploy(&with_options(resident(), true, 61));
-    cluster.settle();
-    assert_eq!(pass_hours(&mut cluster, 1, None), 1);
+    assert_eq!(pass_hours(&mut cluster, 47, Some(&exceeded)), 3);
+    assert_eq!(pass_hours(&mut cluster, 72, Some(&exceeded)), 3);
+}
+
+#[test]
+fn stated_pause_takes_precedence_over_the_default() {
+    let (cluster, volume) =
+        running(&[member("/shop/cache", &["cache"]), with_options(member("/shop/db", &["data"]), true, 300)]);
+    assert_eq!(cluster.state.backup_plan(&volume).unwrap().pause_limit, Some(Duration::from_secs(300)));
+}
+
+fn set_options(cluster: &mut TestCluster, options: StoreOptions) {
+    let policy = BackupPolicy { options, ..policy() };
+    change_backups(cluster, BackupChange::Configure(Some((policy, Sealed::Clear(FileContent::new(b""))))));
+}
+
+#[test]
+fn read_only_cluster_makes_no_backup() {
+    let (mut cluster, _) = backed_up(&[resident()]);
+    assert!(BackupOverview::of(&cluster.state, cluster.now()).is_complete);
+    set_options(&mut cluster, StoreOptions { is_read_only: true, ..StoreOptions::default() });
+    assert_eq!(pass_hours(&mut cluster, 48, None), 0);
+    assert!(!BackupOverview::of(&cluster.state, cluster.now()).is_complete);
+}
+
+#[test]
+fn overview_names_data_that_is_left_out() {
+    let logs = Volume { container_path: "/logs".into(), host_path: "/srv/logs".into(), ..Volume::default() };
+    let db = member("/shop/db", &["data"])
+        .with(|spec| spec.container.as_mut().unwrap().volumes.push(logs.clone()));
+    let (cluster, volume) = backed_up(&[db, with_options(member("/shop/cache", &["cache"]), false, 1)]);
+    let overview = BackupOverview::of(&cluster.state, cluster.now());
+    let left_out: Vec<_> =
+        overview.left_out.iter().map(|it| (it.description.as_str(), it.is_intended)).collect();
+    let cache = format!("directory cache of volume {}", volume.instance.short());
+    assert_eq!(left_out, [("/srv/logs of its host", false), (&cache, true)]);
+    assert!(!overview.is_complete);
+}
+
+#[test]
+fn verifies_once_a_week_if_that_is_on() {
+    let (mut cluster, _) = backed_up(&[resident()]);
+    let (subject, now) = (BackupSubject::Cluster, cluster.now());
+    let after = |cluster: &TestCluster, days: u32| {
+        backup_context(&cluster.state, &subject, now.plus(HOUR * 24 * days))
+    };
+    assert!(!after(&cluster, 30).verify);
+    set_options(&mut cluster, StoreOptions { verify: Some(true), ..StoreOptions::default() });
+    assert!(after(&cluster, 0).verify);
+    let record = cluster.state.volume_backups.records.get_mut(&subject).unwrap();
+    record.complete.as_mut().unwrap().1.report.verified_at = Some(now);
+    assert_eq!([6, 7].map(|days| after(&cluster, days).verify), [false, true]);
+    assert_eq!(after(&cluster, 7).sample, after(&cluster, 30).sample, "no check has passed");
+}
+
+#[test]
+fn restored_state_inherits_neither_identity_nor_adoption() {
+    let (mut cluster, _) = backed_up(&[resident()]);
+    let now = cluster.now();
+    set_options(&mut cluster, StoreOptions { adoption: Some((1, now)), ..StoreOptions::default() });
+    let original = backup_context(&cluster.state, &BackupSubject::Cluster, now);
+    cluster.state.epoch += 1;
+    let restored = backup_context(&cluster.state, &BackupSubject::Cluster, now);
+    assert_eq!((original.adopted_at, restored.adopted_at), (Some(now), None));
+    assert_ne!(original.cluster, restored.cluster);
 }
 
 #[test]

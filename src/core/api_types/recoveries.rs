@@ -22,6 +22,9 @@ pub struct RecoveryRequest {
     pub replace: Option<String>,
     #[serde(default)]
     pub only: Vec<String>,
+    /// Also takes a backup that was made without a pause.
+    #[serde(default)]
+    pub allow_unpaused: bool,
     /// The value from a dry run. The request is refused if the machine has come back since then.
     pub is_replaced_absent: Option<bool>,
 }

@@ -190,6 +190,10 @@ problem_codes! {
     VolumeBackupFailing = "volume_backup_failing",
     /// Two scheduled times have come since its latest complete backup.
     VolumeBackupOverdue = "volume_backup_overdue",
+    /// The store has lost data or backups.
+    VolumeBackupDamaged = "volume_backup_damaged",
+    /// A backup had less than a tenth of the size of the previous one.
+    VolumeShrunk = "volume_shrunk",
     /// An app writes to a directory of the host, which no backup has.
     HostDirectoryUnprotected = "host_directory_unprotected",
     /// No instance has the data that an earlier one had in a `VOLUME` of its image.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::volumes::VolumeInfo;
 use crate::domain::{AgentId, AppId, InstanceId};
 
 /// Omitted fields keep their values. It has no `Debug`, because it has passwords.
@@ -16,6 +17,13 @@ pub struct BackupTargetRequest {
     pub schedule: Option<String>,
     pub timezone: Option<String>,
     pub keep: Option<String>,
+    /// Left out like the next ones, since earlier masters refuse them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verify: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<bool>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopt: bool,
 }
 
 /// All is `None` while backups are off.
@@ -26,6 +34,9 @@ pub struct BackupTarget {
     pub schedule: Option<String>,
     pub timezone: Option<String>,
     pub keep: Option<String>,
+    /// `None` if nobody has chosen, which means off.
+    pub verify: Option<bool>,
+    pub read_only: bool,
     pub next_at: Option<String>,
     /// Of the state of the cluster.
     pub cluster: Option<BackupStatus>,
@@ -46,6 +57,15 @@ pub struct BackupStatus {
     /// Why the latest attempt has failed.
     pub failure: Option<String>,
     pub warning: Option<String>,
+    /// When a backup was last read back whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<String>,
+    /// Why the pause of `latest` included the upload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_failure: Option<String>,
+    /// Damage, losses and shrinking that no admin has accepted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,6 +78,53 @@ pub struct BackupInfo {
     /// In a list: its volume was given up, so later backups may be of an empty one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_lost_volume: bool,
+    /// Tasks could write while it was made, so only a dump in it is consistent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unpaused: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_verified: bool,
+    /// It was made after the volume had suddenly shrunk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shrunk: bool,
+    /// In a list, like the next one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_other_cluster: bool,
+}
+
+/// `/v1/backup-status`
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackupOverview {
+    /// Whether the state, and all data whose apps have not opted out, have a recent backup without a problem.
+    pub is_complete: bool,
+    pub target: BackupTarget,
+    /// Those that should have backups.
+    pub volumes: Vec<VolumeInfo>,
+    pub left_out: Vec<LeftOutData>,
+    /// The number of entries that the two lists omit.
+    pub omitted: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LeftOutData {
+    /// The app has opted out, or no app has the data.
+    pub is_intended: bool,
+    pub app: AppId,
+    pub description: String,
+}
+
+/// The apps and projects that clusters have backed up to the store.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BackedUpApps {
+    pub apps: Vec<AppId>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AcceptedFindings {
+    pub findings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -94,6 +161,9 @@ pub struct BackupRestore {
     pub volume: InstanceId,
     pub agent: AgentId,
     pub hostname: String,
+    /// Only in the response to the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupInfo>,
     pub is_done: bool,
     pub failure: Option<String>,
 }

@@ -153,5 +153,6 @@ pub use task::{Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus,
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp, parse_duration};
 pub use violation::Violation;
 pub use volume_backup::{
-    Backup, BackupOptions, BackupPlan, BackupPolicy, BackupStore, CompletedBackup, KeepRule, VolumeFailure,
+    Backup, BackupFindings, BackupOptions, BackupPlan, BackupPolicy, BackupReport, BackupStore, BackupTags,
+    CompletedBackup, KeepRule, StoreOptions, VolumeFailure,
 };

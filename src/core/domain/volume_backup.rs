@@ -135,6 +135,25 @@ pub struct BackupPolicy {
     pub schedule: String,
     pub timezone: String,
     pub keep: KeepRule,
+    /// Needs level 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: StoreOptions,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreOptions {
+    /// The cluster restores from the store, and neither writes nor deletes there.
+    pub is_read_only: bool,
+    /// Whether a backup is read back each week. `None` for a store from before this setting, where it is off.
+    pub verify: Option<bool>,
+    /// In which epoch, and when, an admin has adopted the backups of other clusters. A restored state has a later epoch,
+    /// so a rehearsal does not inherit the adoption.
+    pub adoption: Option<(u64, Timestamp)>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl BackupPolicy {
@@ -262,6 +281,22 @@ pub struct Backup {
     /// For the state of a cluster, its id and epoch.
     pub volume: InstanceId,
     pub bytes: u64,
+    /// Needs level 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tags: BackupTags,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupTags {
+    /// The id and epoch of the cluster that has made it. `None` before 0.4.0.
+    pub cluster: Option<String>,
+    /// Tasks could write while it was made.
+    pub is_unpaused: bool,
+    /// It was read back whole.
+    pub is_verified: bool,
+    /// The time of the last backup before the volume shrank. Each backup passes it on, until an admin accepts that.
+    pub shrunk_after: Option<Timestamp>,
 }
 
 impl Backup {
@@ -280,6 +315,43 @@ pub struct CompletedBackup {
     pub is_maintained: bool,
     /// Why old backups were not deleted, or what the check of the repository has found.
     pub warning: Option<String>,
+    /// Needs level 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub report: Box<BackupReport>,
+}
+
+/// What a backup has learnt about its repository. The next one starts from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupReport {
+    /// Why the tasks were paused for an upload, and not for a local copy.
+    pub copy_failure: Option<String>,
+    /// When this backup or an earlier one was read back.
+    pub verified_at: Option<Timestamp>,
+    /// The times of the volume's backups that the repository must still have. Unlike an id, a time outlasts a new tag.
+    pub kept: Vec<Timestamp>,
+    pub findings: BackupFindings,
+    /// Whether an admin has accepted `findings`.
+    pub is_accepted: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupFindings {
+    /// The error of the latest check of the repository that has failed.
+    pub damage: Option<String>,
+    /// The ids of the backups that lack data.
+    pub damaged: Vec<String>,
+    /// How many backups have vanished before their expiry.
+    pub vanished: usize,
+    /// The last backup before the volume shrank.
+    pub shrunk_from: Option<Backup>,
+}
+
+impl BackupReport {
+    pub fn open_findings(&self) -> Option<&BackupFindings> {
+        Some(&self.findings).filter(|findings| !self.is_accepted && !is_default(*findings))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

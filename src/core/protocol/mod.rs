@@ -10,6 +10,7 @@
 //! * An agent repeats a status update until the leader acknowledges it. The leader does so after the update is
 //!   committed.
 
+mod backup_expiry;
 mod catalog;
 mod datacenters;
 mod exec;

@@ -3,6 +3,8 @@
 //! `PUT /v1/volume-jobs/ID` starts a [`VolumeJob`] unless the agent knows the id, and `GET` asks about it. Both respond with
 //! its [`VolumeJobState`]. So a job outlives the leader, and the next one finds its result. Agents keep jobs only in memory.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
@@ -45,6 +47,10 @@ pub enum VolumeJob {
         from: InstanceId,
         to: InstanceId,
     },
+    /// Finds out who has used the store. Sent only to agents of level 7.
+    Survey {
+        store: BackupStore,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,12 +60,36 @@ pub struct BackupJob {
     pub volume: InstanceId,
     pub source: BackupSource,
     pub keep: KeepRule,
-    /// The volumes of this repository that still exist, or are lost and not yet recovered. The backups of others expire by their age.
+    /// The volumes of this repository that still exist, or are lost and not yet recovered. The backups of others
+    /// expire by their age, if they are those of this cluster.
     pub existing: Vec<InstanceId>,
     /// The leader's time.
     pub now: Timestamp,
     /// Whether to prune and check the repository.
     pub maintain: bool,
+    /// Agents before level 7 ignore it.
+    #[serde(default)]
+    pub context: BackupContext,
+}
+
+/// The weekly check reads one of this many parts of a repository.
+pub const SAMPLES: u64 = 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupContext {
+    /// The id and epoch of the cluster.
+    pub cluster: Option<String>,
+    /// Backups from before this time count as those of this cluster.
+    pub adopted_at: Option<Timestamp>,
+    /// It has another volume after a move.
+    pub previous: Option<CompletedBackup>,
+    /// Whether to read the new backup back.
+    pub verify: bool,
+    /// The part to check, below [`SAMPLES`].
+    pub sample: u64,
+    /// For the cluster's state: the apps and projects with repositories, which restic cannot list.
+    pub apps: Vec<AppId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +120,15 @@ pub enum VolumeJobOutput {
     Measured(u64),
     /// The SHA-256 of the archive that the agent has sent or received for a move. The job has the id of the copy.
     Copied(String),
+    Surveyed(StoreSurvey),
+}
+
+/// What the backups of states in a store say.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreSurvey {
+    /// Each with its id and epoch.
+    pub clusters: BTreeSet<String>,
+    pub apps: BTreeSet<AppId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

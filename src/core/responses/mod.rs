@@ -2,6 +2,7 @@
 
 pub mod access;
 mod app_data;
+mod backup_overview;
 pub mod brake;
 pub mod explain;
 pub mod failure;
@@ -9,7 +10,7 @@ pub mod jobs;
 mod recoveries;
 pub mod rollout;
 mod rollout_progress;
-mod volume_backups;
+pub mod volume_backups;
 pub mod volumes;
 
 pub use rollout_progress::{

@@ -1,7 +1,6 @@
 //! What the cluster knows about the backups of its volumes. The backups themselves are listed only by their repositories.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +14,6 @@ use crate::domain::{
 
 /// The row of the settings that has the sealed [`crate::domain::BackupStore`].
 pub const BACKUP_STORE_KEY: &str = "backup-to";
-
-/// After this many exceeded pauses in a row, the schedule leaves a volume alone.
-const EXCEEDED_PAUSES_MAX: u32 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -51,6 +47,7 @@ pub struct BackupRecord {
     pub failure: Option<VolumeFailure>,
     /// In a row, like the next one.
     pub failures: u32,
+    /// Only a leader of 0.3.0 reads it.
     pub exceeded_pauses: u32,
 }
 
@@ -75,11 +72,22 @@ pub enum BackupChange {
         job: String,
         result: Result<CompletedBackup, VolumeFailure>,
     },
+    /// Accepts the findings of the backups with these ids, unless later ones have followed. Needs level 7.
+    Accept(Vec<(BackupSubject, String)>),
 }
 
 impl VolumeBackups {
     pub fn is_off(&self) -> bool {
         self.policy.is_none()
+    }
+
+    /// `None` unless the cluster makes backups.
+    pub fn writing_policy(&self) -> Option<&BackupPolicy> {
+        self.policy.as_ref().filter(|policy| !policy.options.is_read_only)
+    }
+
+    pub fn is_verifying(&self) -> bool {
+        self.writing_policy().is_some_and(|policy| policy.options.verify == Some(true))
     }
 
     pub fn of_volume(&self, volume: &InstanceId) -> Option<&BackupRecord> {
@@ -103,10 +111,12 @@ impl BackupRecord {
         self.complete.as_ref().map_or(self.since, |(at, _)| *at)
     }
 
-    /// Whether the latest pauses were exceeded, and `limit` is no longer than theirs.
-    pub fn is_suspended(&self, limit: Option<Duration>) -> bool {
-        let exceeded = self.failure.as_ref().and_then(|failure| failure.exceeded_pause);
-        self.exceeded_pauses >= EXCEEDED_PAUSES_MAX && limit.is_some() && limit <= exceeded
+    pub fn latest(&self) -> Option<&CompletedBackup> {
+        self.complete.as_ref().map(|(_, completed)| completed)
+    }
+
+    pub fn verified_at(&self) -> Option<Timestamp> {
+        self.latest()?.report.verified_at
     }
 
     pub(super) fn correct_times(&mut self, to: Timestamp) {
@@ -136,6 +146,11 @@ impl BackupRecord {
 }
 
 impl ClusterState {
+    /// What marks the backups of this cluster. A rehearsal of a restore has the same id, but another epoch.
+    pub fn backup_identity(&self) -> Option<String> {
+        Some(format!("{}-{}", self.cluster.as_ref()?, self.epoch))
+    }
+
     /// The current versions of the apps that have a volume of `owner`, which is an app or a project.
     pub fn apps_of_volume<'a>(&'a self, owner: &'a AppId) -> Vec<&'a AppVersion> {
         let resident = self.current(owner).filter(|current| current.spec.is_resident());
@@ -161,12 +176,13 @@ impl ClusterState {
         let pause =
             |it: &AppVersion| Some(it.spec.backup_pause()).filter(|pause| writes(it) && !pause.is_zero());
         let before = |it: &&AppVersion| Some((it.app.to_string(), it.spec.backup.as_ref()?.before.clone()?));
+        let stated_limit = apps.iter().filter_map(|it| pause(it).and(it.spec.backup.as_ref()?.pause)).min();
         Some(BackupPlan {
             excluded: excluded.into_iter().map(str::to_owned).collect(),
             before: enabled().filter_map(before).collect(),
             unpaused: apps.iter().filter(|it| pause(it).is_none()).map(|it| it.app.to_string()).collect(),
             has_unpaused_writer: apps.iter().any(|it| writes(it) && pause(it).is_none()),
-            pause_limit: apps.iter().filter_map(|it| pause(it)).min(),
+            pause_limit: stated_limit.or_else(|| apps.iter().find_map(|it| pause(it))),
         })
     }
 
@@ -228,6 +244,16 @@ impl ClusterState {
                 if let Some(record) = record.filter(|record| record.running.is_none() && !is_moving) {
                     record.running = Some((agent.clone(), job.clone()));
                     (record.is_requested, record.started_at) = (false, Some(now));
+                }
+            }
+            BackupChange::Accept(backups) => {
+                for (subject, id) in backups {
+                    if let Some(record) = self.volume_backups.records.get_mut(subject)
+                        && let Some((_, completed)) = &mut record.complete
+                        && completed.backup.id == *id
+                    {
+                        completed.report.is_accepted = true;
+                    }
                 }
             }
             BackupChange::End { subject, job, result } => {

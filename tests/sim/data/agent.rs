@@ -152,6 +152,7 @@ impl Server {
                 shares_disk: false,
             }),
             VolumeJob::Open { .. } => VolumeJobOutput::Nothing,
+            VolumeJob::Survey { .. } => VolumeJobOutput::Surveyed(Default::default()),
             VolumeJob::Measure { volume } => VolumeJobOutput::Measured(self.content(&volume)?.bytes),
             VolumeJob::BackUp(job) => VolumeJobOutput::BackedUp(self.back_up(id, &job).await?),
             VolumeJob::List { app, .. } => {
@@ -191,7 +192,13 @@ impl Server {
 
     async fn back_up(&self, id: &str, job: &BackupJob) -> Result<CompletedBackup, String> {
         let _turn = self.backups.acquire().await;
-        let backup = Backup { id: id.to_owned(), at: job.now, volume: job.volume.clone(), bytes: 1 };
+        let backup = Backup {
+            id: id.to_owned(),
+            at: job.now,
+            volume: job.volume.clone(),
+            bytes: 1,
+            tags: Default::default(),
+        };
         if let BackupSource::Volume { .. } = &job.source {
             self.content(&job.volume)?;
             let _reading = self.view.holds().read(&job.volume);
@@ -204,7 +211,13 @@ impl Server {
             self.disk.lock().new_backups.push((backup.clone(), writes));
             self.disk.store().push((backup.clone(), writes));
         }
-        Ok(CompletedBackup { backup, pause: Duration::ZERO, is_maintained: false, warning: None })
+        Ok(CompletedBackup {
+            backup,
+            pause: Duration::ZERO,
+            is_maintained: false,
+            warning: None,
+            report: Box::default(),
+        })
     }
 }
 

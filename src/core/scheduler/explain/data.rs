@@ -13,7 +13,8 @@ pub fn describe_backup(backup: &Backup, now: Timestamp) -> String {
         minutes @ 120..2880 => format!("{} h", minutes / 60),
         minutes => format!("{} days", minutes / 1440),
     };
-    format!("{}, {age} old", backup.short_id())
+    let caveat = if backup.tags.is_unpaused { ", made without a pause" } else { "" };
+    format!("{}, {age} old{caveat}", backup.short_id())
 }
 
 /// `None` if no backup can be restored.

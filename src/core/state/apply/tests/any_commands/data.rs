@@ -100,8 +100,13 @@ fn recovery_step(state: &ClusterState, agent: AgentId, b: u8, c: u8) -> Option<C
         (None, _) => {
             let volume =
                 InstanceId::new_id(&present.app, uuid::Uuid::from_u128(9_000 + u128::from(state.index)));
-            let backup =
-                crate::domain::Backup { id: "b".into(), at: state.now, volume: volume.clone(), bytes: 1 };
+            let backup = crate::domain::Backup {
+                id: "b".into(),
+                at: state.now,
+                volume: volume.clone(),
+                bytes: 1,
+                tags: Default::default(),
+            };
             let row = Recovery::new(state, present.app, agent, volume, Some(present.instance));
             RecoveryChange::Start(Box::new(Recovery { backup: Some(backup), ..row }))
         }
@@ -121,16 +126,35 @@ fn backup_step(state: &ClusterState, a: u8, b: u8) -> Option<Command> {
     let change = match b % 8 {
         _ if state.volume_backups.is_off() => {
             let (url, schedule, timezone) = ("/mnt".into(), "* * * * *".into(), "UTC".into());
-            let policy = BackupPolicy { url, schedule, timezone, keep: KeepRule::default() };
+            let policy = BackupPolicy {
+                url,
+                schedule,
+                timezone,
+                keep: KeepRule::default(),
+                options: Default::default(),
+            };
             BackupChange::Configure(Some((policy, Sealed::Clear(FileContent::new(b"")))))
         }
         0 => BackupChange::Configure(None),
         1 => BackupChange::Request(subjects),
+        5 => BackupChange::Accept(subjects.into_iter().map(|it| (it, "b".to_owned())).collect()),
         2..=4 => pick(&plan_backups(state, state.now, &mut || format!("job{}", state.index)), a)?,
         _ => {
             let subject = pick(&subjects, a)?;
             let (_, job) = state.volume_backups.records.get(&subject)?.running.clone()?;
-            BackupChange::End { subject, job, result: Err("test".to_owned().into()) }
+            let volume = crate::domain::InstanceId::new("v");
+            let backup = crate::domain::Backup {
+                id: "b".into(),
+                at: state.now,
+                volume,
+                bytes: 1,
+                tags: Default::default(),
+            };
+            let (pause, report) = Default::default();
+            let done =
+                crate::domain::CompletedBackup { backup, pause, is_maintained: false, warning: None, report };
+            let result = if b % 8 == 6 { Ok(done) } else { Err("test".to_owned().into()) };
+            BackupChange::End { subject, job, result }
         }
     };
     Some(Command::ChangeBackups(Box::new(change)))
