@@ -1,42 +1,30 @@
-//! Makes one backup: passes while the tasks run, and a last one while they are paused.
+//! Makes one backup: uploads a snapshot, makes sure that the store has its data, marks it as complete, and expires others.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
-use tokio::time::{Instant, sleep};
-
 use super::VolumeJobs;
-use super::restic::{COMPLETE, Call, Pass, Restic, Snapshot};
-use crate::TaskRecord;
-use crate::driver::pause::{PauseError, Target, while_paused};
-use crate::volume_holds::uses_volume;
-use platformd_base::env::{self, Clock as _, SystemClock};
+use super::passes::{Passes, Upload};
+use super::restic::{COMPLETE, Call, Restic, Snapshot, UNPAUSED, VERIFIED};
 use platformd_core::domain::{
-    BackupPlan, CheckCommand, CompletedBackup, InstanceId, KeepRule, TaskState, Timestamp, VolumeFailure,
+    Backup, BackupFindings, BackupReport, CompletedBackup, KeepRule, Timestamp, VolumeFailure,
+    condition_message,
 };
-use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource};
-
-/// Marks a backup during which tasks could write. It may have a file with newer times than content, so it is no parent.
-const UNPAUSED: &str = "unpaused";
+use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource, SAMPLES};
 
 const CLUSTER_FILE: &str = "cluster.backup";
 
-const BEFORE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// After a failed check, this many of the newest backups are examined.
+const EXAMINED_MAX: usize = 200;
 
-/// Longest wait for tasks of the volume to finish their start, which may pull an image.
-const START_TIMEOUT: Duration = Duration::from_secs(600);
-const START_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of snapshots on one command line.
+const FORGOTTEN_MAX: usize = 1000;
 
-/// File systems take their times from a coarse clock, and some store only seconds.
-const TIME_MARGIN: Duration = Duration::from_secs(2);
-
-/// Without a pause, a pass misses files that are deleted while it runs.
-const UNPAUSED_ATTEMPTS_MAX: usize = 3;
+struct BackupRun<'a> {
+    jobs: &'a VolumeJobs,
+    restic: Restic<'a>,
+    id: &'a str,
+    job: &'a BackupJob,
+}
 
 pub(super) async fn run(
     jobs: &VolumeJobs,
@@ -48,274 +36,208 @@ pub(super) async fn run(
         BackupSource::Cluster(_) => None,
     };
     let restic = Restic::new(&job.store, app, &jobs.data_dir).await?;
-    let earlier = match restic.snapshots().await? {
-        // Removes only the locks of processes that have ended.
-        Some(earlier) => restic.run_briefly(&["unlock"]).await.map(|()| earlier)?,
-        None => restic.run_briefly(&["init"]).await.map(|()| Vec::new())?,
-    };
-    let tags = format!("volume={},job={id}", job.volume);
-    let (pass, pause, is_at_rest) = match &job.source {
-        BackupSource::Volume { plan, .. } => {
-            let is_parent = |it: &&Snapshot| {
-                !it.has_tag(UNPAUSED) && it.backup().is_some_and(|it| it.volume == job.volume)
-            };
-            let parent = earlier.iter().rfind(is_parent).map(|it| it.id.as_str());
-            let dir = jobs.volume_dir(&job.volume)?;
-            let passes = Passes { jobs, restic: &restic, volume: &job.volume, dir: &dir, plan, tags: &tags };
-            let (pass, pause) = passes.run(parent).await?;
-            (pass, pause, !plan.has_unpaused_writer)
-        }
-        BackupSource::Cluster(content) => {
-            let call = Call { input: Some(content.clone()), ..Call::default() };
-            let arguments = ["--tag", &tags, "--stdin", "--stdin-filename", CLUSTER_FILE];
-            (restic.back_up(&arguments, call).await?, Duration::ZERO, true)
-        }
-    };
-    if let Some(gap) = pass.gap {
-        return Err(gap.into());
-    }
-
-    let unpaused = if is_at_rest { String::new() } else { format!(",{UNPAUSED}") };
-    let added = format!("{COMPLETE},bytes={}{unpaused}", pass.bytes);
-    restic.run(&["tag", "--add", &added, &pass.snapshot], Call::default()).await?;
-    // The tag has changed its id.
-    let snapshots = restic.snapshots().await?.unwrap_or_default();
-    let backup = snapshots.iter().rev().filter(|it| it.value("job") == Some(id)).find_map(Snapshot::backup);
-    let backup = backup.ok_or_else(|| "the repository does not list the new backup".to_owned())?;
-    let warning = expire(&restic, job, &snapshots, backup.at.min(job.now)).await.err();
-    let warning = warning.map(|text| VolumeFailure::from(text).message);
-    Ok(CompletedBackup { backup, pause, is_maintained: job.maintain && warning.is_none(), warning })
+    BackupRun { jobs, restic, id, job }.run().await
 }
 
-struct Passes<'a> {
-    jobs: &'a VolumeJobs,
-    restic: &'a Restic<'a>,
-    volume: &'a InstanceId,
-    dir: &'a Path,
-    plan: &'a BackupPlan,
-    tags: &'a str,
+fn backups(snapshots: &[Snapshot]) -> Vec<Backup> {
+    snapshots.iter().filter_map(Snapshot::backup).collect()
 }
 
-/// When a pass began.
-#[derive(Clone, Copy)]
-struct Start {
-    clock: Timestamp,
-    instant: Instant,
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_millis(SystemClock.now_millis())
-}
-
-impl Passes<'_> {
-    /// Returns the last pass, and the length of the pause.
-    async fn run(&self, parent: Option<&str>) -> Result<(Pass, Duration), VolumeFailure> {
-        let _reading = self.jobs.view.holds.read(self.volume);
-        self.run_commands().await?;
-        let (mut start, mut pass) = self.pass_while_running(parent).await?;
-        let Some(limit) = self.plan.pause_limit else {
-            for _ in 1..UNPAUSED_ATTEMPTS_MAX {
-                if pass.gap.is_some() {
-                    pass = self.pass(Some(&pass.snapshot)).await?;
-                }
-            }
-            return Ok((pass, Duration::ZERO));
+impl BackupRun<'_> {
+    async fn run(&self) -> Result<CompletedBackup, VolumeFailure> {
+        let Self { restic, job, .. } = self;
+        let mut earlier = match restic.snapshots().await? {
+            // Removes only the locks of processes that have ended.
+            Some(earlier) => restic.run_briefly(&["unlock"]).await.map(|()| backups(&earlier))?,
+            None => restic.run_briefly(&["init"]).await.map(|()| Vec::new())?,
         };
-        // Much may have changed during a long pass.
-        if start.instant.elapsed() > limit {
-            self.renew_times(start).await?;
-            sleep(TIME_MARGIN * 2).await;
-            (start, pass) = self.pass_while_running(Some(&pass.snapshot)).await?;
+        self.forget_accepted_damage(&mut earlier).await?;
+        let parent = earlier.iter().rfind(|it| it.volume == job.volume && !it.tags.is_unpaused);
+        let mut upload = self.upload(parent.map(|it| it.id.as_str())).await?;
+        let damage = self.check().await?;
+        if damage.is_some() {
+            // restic uploads nothing that its index lists, even if the store has lost it.
+            restic.run_exclusively(&["rebuild-index"]).await?;
+            if self.lacks_data(&upload.pass.snapshot).await? {
+                upload = self.upload(None).await?;
+            }
         }
-        // Shortens the sync in the pause.
-        self.sync().await?;
+        let is_verified = job.context.verify || damage.is_some();
+        if is_verified {
+            self.read_back(&upload.pass.snapshot).await?;
+        }
+        let damaged = if damage.is_some() { self.find_damaged(&earlier).await? } else { Vec::new() };
+        self.mark_complete(&upload, &earlier, is_verified).await?;
 
-        let deadline = Instant::now() + START_TIMEOUT;
-        let (_paused, targets) = loop {
-            if self.writers().iter().all(|task| task.handle.is_some() && task.stop.is_none()) {
-                let hold = self.jobs.view.holds.pause(self.volume);
-                let handles: Option<Vec<_>> = self.writers().into_iter().map(|task| task.handle).collect();
-                if let Some(handles) = handles {
-                    let target = |handle| Target::of(&*self.jobs.driver, &self.jobs.tasks_dir, handle);
-                    break (hold, handles.iter().map(target).collect::<Result<Vec<_>, _>>()?);
-                }
-            }
-            if Instant::now() >= deadline {
-                return Err("a task of the volume does not finish its start or stop".to_owned().into());
-            }
-            sleep(START_POLL_INTERVAL).await;
+        // The tag has changed its id.
+        let snapshots = restic.snapshots().await?.unwrap_or_default();
+        let backup =
+            snapshots.iter().rev().filter(|it| it.value("job") == Some(self.id)).find_map(Snapshot::backup);
+        let backup = backup.ok_or_else(|| "the repository does not list the new backup".to_owned())?;
+        let listed = backups(&snapshots);
+        // A damaged backup neither displaces an intact one, nor goes before an admin has seen it.
+        let intact: Vec<Backup> = listed.iter().filter(|it| !damaged.contains(&it.id)).cloned().collect();
+        let prune = job.maintain && damage.is_none();
+        let warning = self.expire(&snapshots, &intact, &backup, prune).await.err();
+
+        let previous = job.context.previous.as_ref().map(|it| &it.report);
+        let open = previous.and_then(|it| it.open_findings()).cloned().unwrap_or_default();
+        let findings = BackupFindings {
+            damage: damage.as_deref().map(condition_message).or(open.damage),
+            damaged,
+            vanished: open.vanished.saturating_add(job.count_vanished(&listed, &backup)),
+            shrunk_from: earlier.into_iter().rfind(|it| Some(it.at) <= backup.tags.shrunk_after),
         };
-        let has_tasks = !targets.is_empty();
-        let last = async {
-            self.sync().await?;
-            self.renew_times(start).await?;
-            self.pass(Some(&pass.snapshot)).await
+        let report = BackupReport {
+            copy_failure: upload.copy_failure.as_deref().map(condition_message),
+            verified_at: is_verified.then_some(job.now).or(previous.and_then(|it| it.verified_at)),
+            kept: job.tracked(&intact, &backup),
+            findings,
+            is_accepted: false,
         };
-        match while_paused(&self.jobs.data_dir, targets, limit, last).await {
-            Ok((last, pause)) => Ok((last?, if has_tasks { pause } else { Duration::ZERO })),
-            Err(PauseError::Failed(message)) => Err(message.into()),
-            Err(PauseError::Exceeded) => Err(VolumeFailure {
-                message: format!(
-                    "the copy took longer than the pause of {} s; check the store, or raise backup.pauseSeconds",
-                    limit.as_secs()
-                ),
-                exceeded_pause: Some(limit),
-            }),
+        Ok(CompletedBackup {
+            backup,
+            pause: upload.pause,
+            is_maintained: prune && warning.is_none(),
+            warning: warning.as_deref().map(condition_message),
+            report: Box::new(report),
+        })
+    }
+
+    async fn upload(&self, parent: Option<&str>) -> Result<Upload, VolumeFailure> {
+        let Self { jobs, restic, id, job } = self;
+        let mut tags = vec![format!("volume={},job={id}", job.volume)];
+        tags.extend(job.context.cluster.iter().map(|cluster| format!("cluster={cluster}")));
+        tags.extend(job.context.apps.iter().map(|app| format!("app={app}")));
+        let tags = tags.join(",");
+        let mut upload = match &job.source {
+            BackupSource::Volume { plan, .. } => {
+                let dir = jobs.volume_dir(&job.volume)?;
+                Passes { jobs, restic, volume: &job.volume, dir: &dir, plan, tags: &tags }.run(parent).await?
+            }
+            BackupSource::Cluster(content) => {
+                let call = Call { input: Some(content.clone()), ..Call::default() };
+                let arguments = ["--tag", &tags, "--force", "--stdin", "--stdin-filename", CLUSTER_FILE];
+                let pass = restic.back_up(&arguments, call).await?;
+                Upload { disk_bytes: pass.bytes, pass, pause: Duration::ZERO, copy_failure: None }
+            }
+        };
+        match upload.pass.gap.take() {
+            Some(gap) => Err(gap.into()),
+            None => Ok(upload),
         }
     }
 
-    fn live_tasks(&self) -> Vec<TaskRecord> {
-        let mut tasks = self.jobs.view.tasks();
-        tasks.retain(|task| !task.is_ended() && uses_volume(&task.launch, self.volume));
-        tasks
+    /// Finds objects that are missing or cut off. Once a week, it also reads a part of the data.
+    async fn check(&self) -> Result<Option<String>, String> {
+        let sample = format!("--read-data-subset={}/{SAMPLES}", self.job.context.sample % SAMPLES + 1);
+        let mut arguments = vec!["check", "--no-lock"];
+        arguments.extend(self.job.maintain.then_some(sample.as_str()));
+        let fault = self.restic.find_fault(&arguments).await?;
+        // A store that was down for a moment is not damaged.
+        if fault.is_some() { self.restic.find_fault(&arguments).await } else { Ok(None) }
     }
 
-    /// The tasks to pause.
-    fn writers(&self) -> Vec<TaskRecord> {
-        let mut tasks = self.live_tasks();
-        tasks.retain(|task| !self.plan.unpaused.contains(&task.launch.app));
-        tasks
+    /// Asks the index, and downloads no content.
+    async fn lacks_data(&self, snapshot: &str) -> Result<bool, String> {
+        Ok(self.restic.find_fault(&["stats", "--no-lock", "--mode=raw-data", snapshot]).await?.is_some())
     }
 
-    /// An app without a task has nothing to prepare.
-    async fn run_commands(&self) -> Result<(), String> {
-        for (app, command) in &self.plan.before {
-            let mut tasks = self.live_tasks();
-            tasks.retain(|task| task.launch.app == *app);
-            if tasks.is_empty() {
-                continue;
+    /// restic compares each part that it downloads with its hash.
+    async fn read_back(&self, snapshot: &str) -> Result<(), String> {
+        match self.restic.find_fault(&["dump", "--no-lock", "--no-cache", snapshot, "/"]).await? {
+            None => Ok(()),
+            Some(fault) => Err(format!(
+                "it cannot be read back; move the packs that 'restic check --read-data' names out of the store ({fault})"
+            )),
+        }
+    }
+
+    async fn find_damaged(&self, backups: &[Backup]) -> Result<Vec<String>, String> {
+        let mut damaged = Vec::new();
+        for backup in backups.iter().rev().take(EXAMINED_MAX) {
+            if self.lacks_data(&backup.id).await? {
+                damaged.push(backup.id.clone());
             }
-            let running = tasks.into_iter().find(|task| task.status.state == TaskState::Running);
-            let handle = running.and_then(|task| task.handle);
-            let handle = handle
-                .ok_or_else(|| format!("backup.before of {app} cannot run while its task starts or stops"))?;
-            let failed = |why: String| format!("backup.before of {app} has failed: {why}");
-            let exit =
-                self.jobs.driver.run_check(&handle, CheckCommand::Shell(command), BEFORE_TIMEOUT).await;
-            // Its output may have secrets, and everybody who sees the app sees this message.
-            match exit.map_err(|error| failed(error.to_string()))?.code {
-                0 => {}
-                code => {
-                    return Err(failed(format!("exit code {code}; try the command with 'platformd exec'")));
-                }
-            }
+        }
+        Ok(damaged)
+    }
+
+    /// While such backups exist, each check fails, and restic frees no space.
+    async fn forget_accepted_damage(&self, earlier: &mut Vec<Backup>) -> Result<(), String> {
+        let Some(previous) = self.job.context.previous.as_ref().filter(|it| it.report.is_accepted) else {
+            return Ok(());
+        };
+        let is_accepted =
+            |it: &&Backup| previous.report.findings.damaged.contains(&it.id) && self.job.owns_backup(it);
+        let accepted: Vec<Backup> = earlier.iter().filter(is_accepted).cloned().collect();
+        if accepted.is_empty() {
+            return Ok(());
+        }
+        // The admin may have put the lost objects back.
+        self.restic.run_exclusively(&["rebuild-index"]).await?;
+        let damaged = self.find_damaged(&accepted).await?;
+        earlier.retain(|it| !damaged.contains(&it.id));
+        self.forget(damaged.iter().map(String::as_str).collect()).await
+    }
+
+    async fn mark_complete(
+        &self,
+        upload: &Upload,
+        earlier: &[Backup],
+        is_verified: bool,
+    ) -> Result<(), String> {
+        let Upload { pass, disk_bytes, .. } = upload;
+        let mut tags = vec![format!("{COMPLETE},bytes={}", pass.bytes)];
+        tags.extend(is_verified.then(|| VERIFIED.to_owned()));
+        if let BackupSource::Volume { plan, .. } = &self.job.source {
+            tags.push(format!("disk-bytes={disk_bytes}"));
+            tags.extend(plan.has_unpaused_writer.then(|| UNPAUSED.to_owned()));
+            tags.extend(self.job.shrunk_after(earlier, pass.bytes).map(|at| format!("shrunk-after={at}")));
+        }
+        self.restic.run_exclusively(&["tag", "--add", &tags.join(","), &pass.snapshot]).await
+    }
+
+    /// Runs only after a complete backup, which it keeps.
+    async fn expire(
+        &self,
+        snapshots: &[Snapshot],
+        intact: &[Backup],
+        new: &Backup,
+        prune: bool,
+    ) -> Result<(), String> {
+        let mut ids: Vec<&str> = self.job.expired(intact, new).into_iter().map(|it| it.id.as_str()).collect();
+        let now = new.at.min(self.job.now);
+        ids.extend(snapshots.iter().filter(|it| is_abandoned(it, self.job, now)).map(|it| it.id.as_str()));
+        self.forget(ids).await?;
+        if prune { self.restic.run_exclusively(&["prune"]).await } else { Ok(()) }
+    }
+
+    async fn forget(&self, ids: Vec<&str>) -> Result<(), String> {
+        for ids in ids.chunks(FORGOTTEN_MAX) {
+            self.restic.run_exclusively(&[&["forget"], ids].concat()).await?;
         }
         Ok(())
     }
-
-    /// A write through `mmap` changes the times of a file only if its page is clean. So after the sync, each file that
-    /// changes gets a time after the returned start, although later changes may not move that time again.
-    async fn pass_while_running(&self, parent: Option<&str>) -> Result<(Start, Pass), String> {
-        let start = Start { clock: now(), instant: Instant::now() };
-        self.sync().await?;
-        Ok((start, self.pass(parent).await?))
-    }
-
-    async fn pass(&self, parent: Option<&str>) -> Result<Pass, String> {
-        let entries =
-            fs::read_dir(self.dir).and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect());
-        let mut names: Vec<OsString> = entries.map_err(|error| format!("cannot read the volume: {error}"))?;
-        names.retain(|name| self.plan.excluded.iter().all(|excluded| name != excluded.as_str()));
-        if names.is_empty() {
-            return Err("the volume has no directory to back up yet; start its apps".to_owned());
-        }
-        // Left to itself, restic could choose an incomplete snapshot as the parent.
-        let parent = parent.map_or("--force".to_owned(), |id| format!("--parent={id}"));
-        let arguments: Vec<OsString> =
-            ["--tag", self.tags, &parent, "--"].into_iter().map(OsString::from).chain(names).collect();
-        self.restic.back_up(&arguments, Call { dir: Some(self.dir), ..Call::default() }).await
-    }
-
-    async fn sync(&self) -> Result<(), String> {
-        let dir = self.dir.to_owned();
-        let synced = env::blocking(move || io::Result::Ok(rustix::fs::syncfs(File::open(dir)?)?)).await;
-        synced.map_err(|error| format!("cannot sync the volume: {error}"))
-    }
-
-    /// Makes the next pass read each file again that has changed since `start`.
-    async fn renew_times(&self, start: Start) -> Result<(), String> {
-        let was_set_back = now().plus(TIME_MARGIN / 2) < start.clock.plus(start.instant.elapsed());
-        let since = if was_set_back { i64::MIN } else { start.clock.minus(TIME_MARGIN).as_millis() / 1000 };
-        let entries = fs::read_dir(self.dir).into_iter().flatten().flatten();
-        let entries = entries
-            .filter(|it| self.plan.excluded.iter().all(|excluded| it.file_name() != excluded.as_str()));
-        let roots = entries.map(|entry| entry.path()).collect();
-        let renewed = env::blocking(move || renew_change_times(roots, since)).await;
-        renewed.map_err(|error| format!("cannot mark the changed files: {error}; run the agent as root"))
-    }
 }
 
-/// Gives a new ctime to the files whose ctime is at least `since` seconds. Files may vanish meanwhile.
-fn renew_change_times(mut pending: Vec<std::path::PathBuf>, since: i64) -> io::Result<()> {
-    while let Some(path) = pending.pop() {
-        let mut visit = || {
-            let metadata = path.symlink_metadata()?;
-            if metadata.is_dir() {
-                for entry in fs::read_dir(&path)? {
-                    pending.push(entry?.path());
-                }
-            } else if metadata.is_file() && metadata.ctime() >= since {
-                let times = Timestamps {
-                    last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: 0 },
-                    last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-                };
-                rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-            }
-            io::Result::Ok(())
-        };
-        match visit() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Runs only after a complete backup, which it keeps.
-async fn expire(
-    restic: &Restic<'_>,
-    job: &BackupJob,
-    snapshots: &[Snapshot],
-    now: Timestamp,
-) -> Result<(), String> {
-    let KeepRule { daily, weekly, monthly } = job.keep;
-    let rule = format!(
-        "forget --tag={COMPLETE},volume={} --group-by= --keep-within={}h --keep-daily={daily} --keep-weekly={weekly} \
-         --keep-monthly={monthly}",
-        job.volume,
-        KeepRule::RECENT.as_secs() / 3600
-    );
-    restic.run(&rule.split(' ').collect::<Vec<_>>(), Call::default()).await?;
-    let expired = snapshots.iter().filter(|snapshot| is_expired(snapshot, job, now));
-    let arguments: Vec<&str> = ["forget"].into_iter().chain(expired.map(|it| it.id.as_str())).collect();
-    if arguments.len() > 1 {
-        restic.run(&arguments, Call::default()).await?;
-    }
-    if job.maintain {
-        restic.run(&["prune"], Call::default()).await?;
-        restic.run(&["check", "--read-data-subset=5%"], Call::default()).await?;
-    }
-    Ok(())
-}
-
-/// For the snapshots that the rule of the job's volume does not cover. Those that users have made stay.
-fn is_expired(snapshot: &Snapshot, job: &BackupJob, now: Timestamp) -> bool {
+/// Whether a job has left the snapshot incomplete. Those that users have made stay.
+fn is_abandoned(snapshot: &Snapshot, job: &BackupJob, now: Timestamp) -> bool {
     let Some((volume, at)) = snapshot.value("volume").zip(snapshot.at()) else { return false };
-    let is_own = volume == job.volume.as_str();
-    if !snapshot.has_tag(COMPLETE) {
-        // That of another volume may belong to a backup that still runs.
-        return snapshot.value("job").is_some() && (is_own || now.since(at) > KeepRule::RECENT);
-    }
-    !is_own && job.existing.iter().all(|it| it.as_str() != volume) && now.since(at) > job.keep.span()
+    let is_own = volume == "probe" || job.owns(volume, snapshot.value("cluster"), at);
+    // That of another volume may belong to a backup that still runs.
+    let has_ended = volume == job.volume.as_str() || now.since(at) > KeepRule::RECENT;
+    !snapshot.has_tag(COMPLETE) && snapshot.value("job").is_some() && is_own && has_ended
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use platformd_core::domain::{BackupStore, FileContent};
+    use platformd_core::domain::{BackupStore, FileContent, InstanceId};
+    use platformd_core::protocol::volume_jobs::BackupContext;
 
     #[test]
-    fn expires_by_age_only_what_no_volume_needs() {
+    fn forgets_only_own_incomplete_snapshots() {
         let now = Timestamp::from_seconds(1_800_000_000);
         let job = BackupJob {
             store: BackupStore { url: "/mnt".into(), password: String::new(), env: [].into(), marker: None },
@@ -325,22 +247,22 @@ mod tests {
             existing: vec![InstanceId::new("sibling")],
             now,
             maintain: false,
+            context: BackupContext { cluster: Some("c-1".into()), ..BackupContext::default() },
         };
         for (tags, days, expected) in [
             ("volume=own job=1", 0, true),
             ("volume=own job=1 complete", 999, false),
-            ("volume=sibling job=1", 1, false),
-            ("volume=sibling job=1", 3, true),
-            ("volume=sibling job=1 complete", 999, false),
-            ("volume=gone job=1 complete", 180, false),
-            ("volume=gone job=1 complete", 190, true),
+            ("volume=sibling job=1 cluster=c-1", 1, false),
+            ("volume=sibling job=1 cluster=c-1", 3, true),
+            ("volume=sibling job=1 cluster=c-2", 3, false),
+            ("volume=probe job=probe", 3, true),
             ("by-hand", 999, false),
         ] {
             let time = now.minus(Duration::from_secs(days * 24 * 3600)).to_string();
             let listed =
                 serde_json::json!({"id": "1", "time": time, "tags": tags.split(' ').collect::<Vec<_>>()});
             assert_eq!(
-                is_expired(&serde_json::from_value(listed).unwrap(), &job, now),
+                is_abandoned(&serde_json::from_value(listed).unwrap(), &job, now),
                 expected,
                 "{tags} {days}"
             );

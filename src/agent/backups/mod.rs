@@ -1,6 +1,9 @@
 //! Runs the leader's [jobs on volumes](platformd_core::protocol::volume_jobs), and keeps their results.
 
 mod backup;
+mod file_copy;
+mod local_copy;
+mod passes;
 mod restic;
 mod restore;
 mod take_over;
@@ -16,13 +19,15 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::restic::find_program as find_restic;
-use self::restic::{Call, MARKER_FILE, Restic, Snapshot};
+use self::restic::{CACHE_DIR, Call, MARKER_FILE, Restic, Snapshot};
 use crate::driver::task_dir::{self, walk};
 use crate::driver::{TaskDriver, pause, volume_archive};
 use crate::view::AgentView;
 use platformd_base::env;
-use platformd_core::domain::{BackupStore, FileContent, InstanceId, VolumeFailure};
-use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState, VolumeProbe};
+use platformd_core::domain::{AppId, BackupStore, FileContent, InstanceId, VolumeFailure};
+use platformd_core::protocol::volume_jobs::{
+    StoreSurvey, VolumeJob, VolumeJobOutput, VolumeJobState, VolumeProbe,
+};
 
 /// Maximum number of jobs that are known. The oldest that has ended makes room.
 const JOBS_MAX: usize = 256;
@@ -36,6 +41,9 @@ const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Begins the name of a directory beside the volumes that is being deleted.
 const DISCARDED: &str = ".discarded-";
+
+/// Begins the name of the directory that a killed `restic check` leaves in the cache.
+const CHECK_CACHE: &str = "restic-check-cache-";
 
 pub(crate) struct VolumeJobs {
     view: Arc<AgentView>,
@@ -116,8 +124,18 @@ impl VolumeJobs {
                 let snapshots = Restic::new(&store, Some(&app), &self.data_dir).await?.snapshots().await?;
                 VolumeJobOutput::Listed(snapshots.iter().flatten().filter_map(Snapshot::backup).collect())
             }
+            VolumeJob::Survey { store } => {
+                let snapshots = Restic::new(&store, None, &self.data_dir).await?.snapshots().await?;
+                let mut survey = StoreSurvey::default();
+                for snapshot in snapshots.iter().flatten() {
+                    survey.clusters.extend(snapshot.backup().map(|it| it.volume.to_string()));
+                    survey.apps.extend(snapshot.values("app").filter_map(|app| AppId::parse(app).ok()));
+                }
+                VolumeJobOutput::Surveyed(survey)
+            }
             VolumeJob::BackUp(job) => {
                 let _turn = self.backing_up.lock().await;
+                remove_prefixed(&self.data_dir.join(CACHE_DIR), CHECK_CACHE);
                 VolumeJobOutput::BackedUp(backup::run(self, id, &job).await?)
             }
             VolumeJob::Restore { store, app, backup, volume, only } => {
@@ -229,12 +247,17 @@ fn measure(dir: &Path) -> u64 {
 /// the agent serves requests.
 pub(crate) fn clean_up(data_dir: &Path, volumes_dir: &Path) {
     pause::resume_leftovers(data_dir);
-    for staging in [restore::STAGING, volume_archive::STAGING] {
+    for staging in [local_copy::STAGING, restore::STAGING, volume_archive::STAGING] {
         let discarded = volumes_dir.join(format!("{DISCARDED}{:016x}", env::random_u64()));
         let _usually_missing = std::fs::rename(volumes_dir.join(staging), discarded);
     }
-    let entries = std::fs::read_dir(volumes_dir).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DISCARDED)) {
+    remove_prefixed(volumes_dir, DISCARDED);
+}
+
+/// Chooses the directories now, and deletes them in the background.
+fn remove_prefixed(parent: &Path, prefix: &str) {
+    let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
         env::spawn(env::blocking(move || task_dir::remove(&entry.path())));
     }
 }

@@ -10,14 +10,22 @@ use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
 use platformd_base::env;
-use platformd_core::domain::{AppId, Backup, BackupStore, FileContent, InstanceId, Timestamp};
+use platformd_core::domain::{AppId, Backup, BackupStore, BackupTags, FileContent, InstanceId, Timestamp};
 
 /// Only a snapshot with this tag is a backup.
 pub(super) const COMPLETE: &str = "complete";
+
+/// Marks a backup during which tasks could write. It may have a file with newer times than content, so it is no parent.
+pub(super) const UNPAUSED: &str = "unpaused";
+
+pub(super) const VERIFIED: &str = "verified";
+
+/// In the data directory.
+pub(super) const CACHE_DIR: &str = "restic-cache";
 
 /// In the directory of a store. See [`BackupStore::marker`].
 pub(super) const MARKER_FILE: &str = "platformd-marker";
@@ -39,6 +47,14 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 /// Source: "Exit codes" in restic's manual.
 const SOME_FILES_UNREAD: i32 = 3;
 const NO_REPOSITORY: i32 = 10;
+const LOCKED: i32 = 11;
+
+/// How versions before 0.17 say that.
+const LOCKED_TEXT: &str = "repository is already locked";
+
+/// For how long a command waits for another user of the repository. `--retry-lock` needs version 0.16.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// How versions before 0.17, which exit with 1, say that there is no repository: in S3, in a directory, on a REST server.
 const NO_REPOSITORY_TEXTS: [&str; 3] =
@@ -67,6 +83,7 @@ pub(super) struct Call<'a> {
     pub(super) input: Option<FileContent>,
     /// Gives up early if the store does not work.
     pub(super) is_brief: bool,
+    pub(super) discards_output: bool,
 }
 
 #[derive(Default)]
@@ -115,7 +132,11 @@ impl Snapshot {
 
     /// The value in a tag `NAME=VALUE`.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
+        self.values(name).next()
+    }
+
+    pub(super) fn values<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
     pub(super) fn at(&self) -> Option<Timestamp> {
@@ -125,7 +146,13 @@ impl Snapshot {
     /// `None` unless it is complete.
     pub(super) fn backup(&self) -> Option<Backup> {
         let (volume, bytes) = (InstanceId::new(self.value("volume")?), self.value("bytes")?.parse().ok()?);
-        self.has_tag(COMPLETE).then_some(Backup { id: self.id.clone(), at: self.at()?, volume, bytes })
+        let tags = BackupTags {
+            cluster: self.value("cluster").map(str::to_owned),
+            is_unpaused: self.has_tag(UNPAUSED),
+            is_verified: self.has_tag(VERIFIED),
+            shrunk_after: self.value("shrunk-after").and_then(Timestamp::parse),
+        };
+        self.has_tag(COMPLETE).then_some(Backup { id: self.id.clone(), at: self.at()?, volume, bytes, tags })
     }
 }
 
@@ -148,7 +175,9 @@ impl Output {
             Ok(line) => line.message.lines().next().unwrap_or_default().to_owned(),
             Err(_) => text.to_owned(),
         };
-        if self.message.is_empty() || text.starts_with("Fatal") {
+        // The last line of a failed check says less than its first.
+        let is_summary = text.ends_with("repository contains errors");
+        if self.message.is_empty() || (text.starts_with("Fatal") && !is_summary) {
             self.message = text.replace("Fatal: ", "");
         }
     }
@@ -174,7 +203,7 @@ impl<'a> Restic<'a> {
                 ));
             }
         }
-        let cache = std::path::absolute(data_dir.join("restic-cache")).map_err(|error| error.to_string())?;
+        let cache = std::path::absolute(data_dir.join(CACHE_DIR)).map_err(|error| error.to_string())?;
         Ok(Self { program, store, repository: store.repository(app), cache })
     }
 
@@ -182,6 +211,34 @@ impl<'a> Restic<'a> {
     pub(super) async fn run(&self, arguments: &[&str], call: Call<'_>) -> Result<(), String> {
         let output = self.call(arguments, call).await?;
         if output.code == Some(0) { Ok(()) } else { Err(output.failure(arguments.first().unwrap_or(&""))) }
+    }
+
+    /// For a command that needs the repository for itself.
+    pub(super) async fn run_exclusively(&self, arguments: &[&str]) -> Result<(), String> {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        loop {
+            let output = self.call(arguments, Call::default()).await?;
+            if output.code == Some(0) {
+                return Ok(());
+            }
+            let is_locked = output.code == Some(LOCKED) || output.message.contains(LOCKED_TEXT);
+            if !is_locked || Instant::now() >= deadline {
+                return Err(output.failure(arguments.first().unwrap_or(&"")));
+            }
+            sleep(LOCK_RETRY_DELAY).await;
+            self.run_briefly(&["unlock"]).await?;
+        }
+    }
+
+    /// For a command that tests something: why the test has failed. It is an error if restic has not come to its end.
+    pub(super) async fn find_fault(&self, arguments: &[&str]) -> Result<Option<String>, String> {
+        let output = self.call(arguments, Call { discards_output: true, ..Call::default() }).await?;
+        let failure = output.failure(arguments.first().unwrap_or(&""));
+        match output.code {
+            Some(0) => Ok(None),
+            Some(_) => Ok(Some(failure)),
+            None => Err(failure),
+        }
     }
 
     pub(super) async fn run_briefly(&self, arguments: &[&str]) -> Result<(), String> {
@@ -242,7 +299,13 @@ impl<'a> Restic<'a> {
     #[expect(unsafe_code, reason = "required to run code between fork and exec")]
     fn spawn(&self, arguments: &[impl AsRef<OsStr>], call: &Call<'_>) -> std::io::Result<Child> {
         let mut command = Command::new(&self.program);
-        command.args(arguments).current_dir(call.dir.unwrap_or(Path::new("/"))).kill_on_drop(true);
+        // restic reads the variable itself only from version 0.16 on.
+        let authority = self.store.env.get("RESTIC_CACERT").map(|file| format!("--cacert={file}"));
+        command
+            .args(authority)
+            .args(arguments)
+            .current_dir(call.dir.unwrap_or(Path::new("/")))
+            .kill_on_drop(true);
         command.env_clear().envs(&self.store.env);
         command.envs(["PATH", "TMPDIR"].into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.env("RESTIC_REPOSITORY", &self.repository).env("RESTIC_PASSWORD", &self.store.password);
@@ -254,14 +317,16 @@ impl<'a> Restic<'a> {
                 Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?)
             });
         }
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
+        command.stdout(if call.discards_output { Stdio::null() } else { Stdio::piped() });
+        command.stderr(Stdio::piped()).spawn()
     }
 
     /// Reads the output until restic exits, or has to be given up.
     async fn watch(&self, child: &mut Child, is_brief: bool) -> Result<Output, String> {
         let codec = || AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), LINE_BYTES_MAX);
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or("restic has no output")?;
-        let stdout = FramedRead::new(stdout, codec()).map(|line| (false, line));
+        let stderr = child.stderr.take().ok_or("restic has no output")?;
+        let stdout = child.stdout.take().map(|pipe| FramedRead::new(pipe, codec()));
+        let stdout = stream::iter(stdout).flatten().map(|line| (false, line));
         let mut lines = stream::select(stdout, FramedRead::new(stderr, codec()).map(|line| (true, line)));
         let (mut output, mut retries, mut last_retry) = (Output::default(), 0, String::new());
         let (started_at, mut checks) = (Instant::now(), interval(CHECK_INTERVAL));

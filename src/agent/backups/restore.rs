@@ -1,9 +1,12 @@
 //! Creates a volume from a backup, completely or not at all.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::FallocateFlags;
 
 use super::restic::{Call, Restic, Snapshot};
 use crate::driver::task_dir::{self, PRIVATE, walk};
@@ -14,6 +17,12 @@ use platformd_core::domain::{AppId, VOLUME_PATHS_MAX, format_size};
 
 /// Beside the volumes, the directory of an unfinished restore.
 pub(super) const STAGING: &str = ".restore";
+
+/// A volume gets holes if more than a tenth of it were holes.
+const HOLES_DIVISOR: u64 = 10;
+const HOLE_BYTES: usize = 64 << 10;
+
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Restores the directories in `only`, or all if it is empty. Only one restore may run per parent of `dir`.
 pub(super) async fn run(
@@ -29,6 +38,14 @@ pub(super) async fn run(
     let [backup] = found.as_slice() else {
         return Err(format!("{app} has no backup '{id}'; 'platformd volumes backups {app}' lists them"));
     };
+    let snapshot = snapshots.iter().find(|it| it.id == backup.id);
+    let disk_bytes = snapshot.and_then(|it| it.value("disk-bytes")?.parse::<u64>().ok());
+    // Otherwise zeros keep their space, which a database may have allocated on purpose.
+    let sparse_bytes = disk_bytes.filter(|bytes| *bytes < backup.bytes - backup.bytes / HOLES_DIVISOR);
+    // The flag exists from version 0.15 on.
+    let writes_holes =
+        sparse_bytes.is_some() && restic.find_fault(&["restore", "--sparse", "--help"]).await?.is_none();
+    let needed = sparse_bytes.filter(|_| writes_holes).unwrap_or(backup.bytes);
     let parent = dir.parent().ok_or("invalid volume")?;
     let staging = std::path::absolute(parent.join(STAGING)).map_err(|error| error.to_string())?;
     let target = staging.to_str().ok_or("the path of the data directory is not UTF-8")?;
@@ -39,20 +56,26 @@ pub(super) async fn run(
         let free = created
             .and_then(|()| free_bytes(parent))
             .map_err(|error| format!("cannot create {target}: {error}"))?;
-        if backup.bytes.saturating_add(FREE_BYTES_MIN) > free {
-            let (needed, free) = (format_size(backup.bytes), format_size(free));
+        if needed.saturating_add(FREE_BYTES_MIN) > free {
+            let (needed, free) = (format_size(needed), format_size(free));
             return Err(format!("the backup has {needed}, and the disk {free} free; choose another agent"));
         }
         // Without a lock, it works beside a backup, and after one that has left its lock behind.
         let mut arguments = vec!["restore", "--no-lock", "--verify", "--target", target, &backup.id];
         let includes: Vec<String> = only.iter().map(|name| format!("--include=/{name}")).collect();
         arguments.extend(includes.iter().map(String::as_str));
-        restic.run(&arguments, Call::default()).await?;
+        arguments.extend(writes_holes.then_some("--sparse"));
+        tokio::select! {
+            result = restic.run(&arguments, Call::default()) => result?,
+            () = wait_until_full(parent) => return Err("the disk has become full; choose another agent".to_owned()),
+        }
         if let Some(lacking) = only.iter().find(|name| !staging.join(name).is_dir()) {
             return Err(format!("the backup has no directory '{lacking}'; choose another with --backup"));
         }
         let (staging, dir) = (staging.clone(), dir.to_owned());
-        env::blocking(move || finish(&staging, &dir)).await.map_err(|error| error.to_string())
+        env::blocking(move || finish(&staging, &dir, sparse_bytes.is_some() && !writes_holes))
+            .await
+            .map_err(|error| error.to_string())
     };
     let restored = restored.await;
     if restored.is_err() {
@@ -61,13 +84,37 @@ pub(super) async fn run(
     restored
 }
 
+/// The space that sparse files need is an estimate.
+async fn wait_until_full(dir: &Path) {
+    while !free_bytes(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+    }
+}
+
+fn punch_holes(path: &Path, metadata: &Metadata) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let (zeros, mut block, size) = (vec![0; HOLE_BYTES], vec![0; HOLE_BYTES], HOLE_BYTES as u64);
+    for offset in (0..metadata.len() / size).map(|index| index * size) {
+        file.read_exact_at(&mut block, offset)?;
+        if block == zeros {
+            rustix::fs::fallocate(
+                &file,
+                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                offset,
+                size,
+            )?;
+        }
+    }
+    file.set_modified(metadata.modified()?)
+}
+
 async fn remove(dir: &Path) -> Result<(), String> {
     let dir = dir.to_owned();
     env::blocking(move || task_dir::remove(&dir)).await.map_err(|error| error.to_string())
 }
 
 /// Applies the rules of an import, since any agent can write to the repository.
-fn finish(staging: &Path, dir: &Path) -> io::Result<()> {
+fn finish(staging: &Path, dir: &Path, lacks_holes: bool) -> io::Result<()> {
     let top: Vec<fs::FileType> =
         fs::read_dir(staging)?.map(|entry| entry?.file_type()).collect::<Result<_, _>>()?;
     if !(1..=VOLUME_PATHS_MAX).contains(&top.len()) || !top.iter().all(fs::FileType::is_dir) {
@@ -81,6 +128,9 @@ fn finish(staging: &Path, dir: &Path) -> io::Result<()> {
             return fs::remove_file(path);
         }
         if kind.is_file() {
+            if lacks_holes {
+                let _only_saves_space = punch_holes(path, metadata);
+            }
             let _usually_missing = rustix::fs::lremovexattr(path, "security.capability");
             if mode & SET_ID_BITS != 0 {
                 fs::set_permissions(path, Permissions::from_mode(mode & !SET_ID_BITS))?;
