@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
 use platformd_core::api_types::recoveries::{AcceptedLoss, LATEST_BACKUP, RecoveryInfo, RecoveryRequest};
+use platformd_core::api_types::volume_backups::BackupInfo;
 use platformd_core::domain::{AppId, InstanceId};
 use platformd_core::state::{ClusterState, Recovery, RecoveryChange, RecoveryPhase};
 use platformd_master::service::{earlier_recovery, find_owner, plan_recovery};
@@ -69,12 +70,16 @@ pub(super) async fn start(
     if let Some(obstacle) = state.recovery_obstacle(&row) {
         return Err(conflict(format!("Cannot recover {owner}: {obstacle}")));
     }
+    if let Some(backup) = row.backup.as_ref().filter(|it| it.tags.is_unpaused && !request.allow_unpaused) {
+        return Err(conflict(format!(
+            "Backup {} was made without a pause, so a database may start from its files and have wrong data. Pass \
+             --allow-unpaused, and load its dump as /ui/docs/volume-backups#load-a-dump describes",
+            backup.short_id()
+        )));
+    }
     if query.flag("dryRun", false) {
-        let mut info = RecoveryInfo::of(&state, &row, context.now());
-        if let Some((shown, backup)) = info.backup.as_mut().zip(row.backup.as_ref()) {
-            shown.is_of_lost_volume = state.is_of_lost_volume(backup);
-        }
-        return Ok(Json(info));
+        let backup = row.backup.as_ref().map(|it| BackupInfo::listed(&state, it));
+        return Ok(Json(RecoveryInfo { backup, ..RecoveryInfo::of(&state, &row, context.now()) }));
     }
     if request.is_replaced_absent.is_some_and(|expected| expected != row.was_absent) {
         return Err(conflict(format!(

@@ -87,6 +87,17 @@ pub(crate) fn all() -> Vec<Route> {
             .query("app")
             .ok("AutoscaledApps"),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
+        route("GET /v1/backup-status", Admin, volume_backups::show_overview, "Show what is backed up")
+            .query("stale")
+            .ok("BackupOverview"),
+        route(
+            "POST /v1/backup-status/accept",
+            Admin,
+            volume_backups::accept,
+            "Accept what backups have found",
+        )
+        .body("AcceptFindingsRequest")
+        .ok("AcceptedFindings"),
         route(
             "GET /v1/backup-target",
             Admin,
@@ -100,6 +111,8 @@ pub(crate) fn all() -> Vec<Route> {
             .ok("BackupTarget"),
         route("DELETE /v1/backup-target", Admin, volume_backups::unset_target, "Turn backups of volumes off")
             .ok("BackupTarget"),
+        route("GET /v1/backup-target/apps", Admin, volume_backups::list_apps, "List the apps in the store")
+            .ok("BackedUpApps"),
         route("GET /v1/ca", View, authority::show, "Show the certificate authority")
             .scoped(Open)
             .query("stale")

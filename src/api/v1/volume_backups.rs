@@ -1,4 +1,4 @@
-//! `/v1/backup-target`, `/v1/volume-backups` and `/v1/volume-restores`.
+//! `/v1/backup-status`, `/v1/backup-target`, `/v1/volume-backups` and `/v1/volume-restores`.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::extract::{JsonBytes, Query};
 use platformd_base::env::random_uuid;
 use platformd_core::api_types::recoveries::LATEST_BACKUP;
 use platformd_core::api_types::volume_backups::{
-    BackupInfo, BackupList, BackupRequest, BackupRestore, BackupRestoreRequest, BackupTarget,
-    BackupTargetRequest,
+    AcceptedFindings, BackedUpApps, BackupInfo, BackupList, BackupOverview, BackupRequest, BackupRestore,
+    BackupRestoreRequest, BackupTarget, BackupTargetRequest,
 };
 use platformd_core::api_types::volumes::VolumeList;
-use platformd_core::domain::{AgentId, AppId, Backup, BackupStore, InstanceId};
-use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState};
+use platformd_core::domain::{AgentId, AppId, Backup, BackupStore, InstanceId, Level};
+use platformd_core::protocol::volume_jobs::{StoreSurvey, VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{AgentRow, ClusterState};
 use platformd_master::agent_client::unexpected_output;
 use platformd_master::service::{BackupSeries, check_restore, find_agent, restore_agent, volume_owner};
@@ -36,11 +36,69 @@ const CHECKED_AGENTS_MAX: usize = 100;
 
 const BACKUP_ID_CHARS: std::ops::RangeInclusive<usize> = 8..=64;
 
+/// restic keeps the key of the data when its password changes, so that would not lock out who knew the old one.
+const NEW_PASSWORD_ADVICE: &str = "; existing backups keep their password, so to replace it, also pass a new URL, such as another path in the bucket";
+
+const SHARED_STORE_WARNING: &str = "the store has backups of another cluster, or of this one before a restore, and they stay. \
+    If that cluster still runs, pass --read-only or another path; if this one replaces it, --adopt lets them expire";
+
 fn no_agent() -> ApiError {
     ApiError::new(
         StatusCode::CONFLICT,
         "No agent of this release is connected, and agents run restic; add one",
     )
+}
+
+/// Prefers an agent that answers to one that does not count as unreachable yet.
+fn reading_agent(context: &Context, state: &ClusterState, level: Level) -> Result<AgentId, ApiError> {
+    let ineligible = context.ineligible_agents(state);
+    let agents = state.store_agents().into_iter().filter(|row| row.info.level >= level);
+    let best = agents.min_by_key(|row| {
+        let lacks_restic = row.machine.as_ref().is_some_and(|it| it.lacks_restic);
+        // An agent of 0.3.0 does not report the tags of backups.
+        (lacks_restic, ineligible.contains_key(&row.info.id), row.info.level < Level::V0_4)
+    });
+    best.map(|row| row.info.id.clone()).ok_or_else(no_agent)
+}
+
+async fn survey(
+    context: &Context,
+    state: &ClusterState,
+    store: BackupStore,
+) -> Result<StoreSurvey, ApiError> {
+    let agent = reading_agent(context, state, Level::V0_4)?;
+    match context.agents().run_briefly(&agent, VolumeJob::Survey { store }, OPEN_TIMEOUT).await {
+        Ok(VolumeJobOutput::Surveyed(survey)) => Ok(survey),
+        Ok(_) => Err(ApiError::new(StatusCode::CONFLICT, unexpected_output().message)),
+        Err(why) => Err(ApiError::new(StatusCode::CONFLICT, format!("Cannot read the store {why}"))),
+    }
+}
+
+pub(super) async fn list_apps(State(context): State<Context>) -> Result<Json<BackedUpApps>, ApiError> {
+    let state = context.service.state_for_volume_jobs().await?;
+    let survey = survey(&context, &state, context.service.backup_store(&state)?).await?;
+    Ok(Json(BackedUpApps { apps: survey.apps.into_iter().collect() }))
+}
+
+pub(super) async fn show_overview(
+    State(context): State<Context>,
+    query: Query,
+) -> Result<Json<BackupOverview>, ApiError> {
+    Ok(Json(BackupOverview::of(&*context.read(query.is_stale()).await?, context.now())))
+}
+
+pub(super) async fn accept(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    JsonBytes(bytes): JsonBytes,
+) -> Result<Json<AcceptedFindings>, ApiError> {
+    let request: BackupRequest = if bytes.is_empty() { BackupRequest::default() } else { decode(&bytes)? };
+    if let Some(name) = &request.name {
+        caller.note_object(name.as_str());
+    }
+    Ok(Json(AcceptedFindings {
+        findings: context.service.accept_findings(&caller, request.name.as_deref()).await?,
+    }))
 }
 
 pub(super) async fn show_target(
@@ -56,24 +114,48 @@ pub(super) async fn set_target(
     Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<BackupTarget>, ApiError> {
-    let request: BackupTargetRequest =
-        super::settings::decode(&bytes, "an object with url, password, env, schedule, timezone and keep")?;
+    let request: BackupTargetRequest = super::settings::decode(
+        &bytes,
+        "an object with url, password, env, schedule, timezone, keep, verify, readOnly and adopt",
+    )?;
     let state = context.service.state_for_volume_jobs().await?;
-    let (policy, mut store) = context.service.plan_backup_target(&state, request)?;
+    let (policy, mut store) = context.service.plan_backup_target(&state, request, context.now())?;
     caller.note_object(policy.url.as_str());
     let agents = state.store_agents();
     let first = &agents.first().ok_or_else(no_agent)?.info.id;
     let refused =
         |why: String| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("Nothing was changed: {why}"));
-    let mut warnings = check_agents(&context, &state, &agents, &mut store).await.map_err(refused)?;
+    let is_read_only = policy.options.is_read_only;
+    let has_new_password = context
+        .service
+        .backup_store(&state)
+        .is_ok_and(|it| it.url == store.url && it.password != store.password);
+    let advice = if has_new_password { NEW_PASSWORD_ADVICE } else { "" };
+    let checked = check_agents(&context, &state, &agents, &mut store, is_read_only).await;
+    let mut warnings = checked.map_err(|why| refused(format!("{why}{advice}")))?;
     // Comes last, since it may create a repository that only this password opens.
-    let write = VolumeJob::Open { store: store.clone(), write: true };
-    let written = context.agents().run_briefly(first, write, WRITE_TIMEOUT).await;
+    let write = async {
+        if is_read_only {
+            return Ok(());
+        }
+        let job = VolumeJob::Open { store: store.clone(), write: true };
+        context.agents().run_briefly(first, job, WRITE_TIMEOUT).await.map(drop)
+    };
+    let (written, surveyed) = tokio::join!(write, survey(&context, &state, store.clone()));
     // restic is silent for a long time while an S3 server responds with 500.
     written.map_err(|why| {
         let message = format!("Cannot write to the store {why}; check that it has room, and allows writes");
         ApiError::new(StatusCode::CONFLICT, message)
     })?;
+    if let Ok(StoreSurvey { clusters, .. }) = surveyed {
+        let own = state.backup_identity();
+        let has_adopted = policy.options.adoption.is_some_and(|(epoch, _)| epoch == state.epoch);
+        if is_read_only && clusters.is_empty() {
+            warnings.push("no cluster has backed up to this store; check the URL".to_owned());
+        } else if !is_read_only && !has_adopted && clusters.iter().any(|it| Some(it) != own.as_ref()) {
+            warnings.push(SHARED_STORE_WARNING.to_owned());
+        }
+    }
     context.service.set_backup_target(&caller, Some((policy, &store))).await?;
     let unchecked = state.agents.len() - agents.len().min(CHECKED_AGENTS_MAX);
     warnings.extend((unchecked > 0).then(|| {
@@ -90,14 +172,15 @@ async fn check_agents(
     state: &ClusterState,
     agents: &[&AgentRow],
     store: &mut BackupStore,
+    is_read_only: bool,
 ) -> Result<Vec<String>, String> {
     let agents: Vec<AgentId> =
         agents.iter().take(CHECKED_AGENTS_MAX).map(|row| row.info.id.clone()).collect();
     let directory = store.directory().map(str::to_owned);
     let probe = |new_marker| VolumeJob::Probe { directory: directory.clone(), new_marker };
     let (first, others) = agents.split_at(agents.len().min(1));
-    let new_marker = random_uuid().hyphenated().to_string();
-    let mut probes = run_on_all(context, first.to_vec(), probe(Some(new_marker)), PROBE_TIMEOUT).await?;
+    let new_marker = (!is_read_only).then(|| random_uuid().hyphenated().to_string());
+    let mut probes = run_on_all(context, first.to_vec(), probe(new_marker), PROBE_TIMEOUT).await?;
     probes.extend(run_on_all(context, others.to_vec(), probe(None), PROBE_TIMEOUT).await?);
     let mut warnings = Vec::new();
     for (agent, output) in agents.iter().zip(probes) {
@@ -109,6 +192,9 @@ async fn check_agents(
             ));
         }
         let Some(dir) = &directory else { continue };
+        if is_read_only && probe.marker.is_none() {
+            return Err(format!("agent {host} finds no store in {dir}; mount it on all agents"));
+        }
         if probe.marker.is_none_or(|marker| *store.marker.get_or_insert_with(|| marker.clone()) != marker) {
             return Err(format!(
                 "agent {host} does not see the same {dir} as the others; mount it on all agents"
@@ -163,13 +249,9 @@ pub(super) async fn list(State(context): State<Context>, query: Query) -> Result
     let state = context.service.state_for_volume_jobs().await?;
     context.service.backup_store(&state)?;
     let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
-    let agent = state.store_agents().first().ok_or_else(no_agent)?.info.id.clone();
+    let agent = reading_agent(&context, &state, Level::V0_3)?;
     let backups = list_on(&context, &state, &agent, volume_owner(&state, app)).await?;
-    let describe = |backup: &Backup| BackupInfo {
-        is_of_lost_volume: state.is_of_lost_volume(backup),
-        ..BackupInfo::of(backup)
-    };
-    Ok(Json(BackupList { backups: backups.iter().map(describe).collect() }))
+    Ok(Json(BackupList { backups: backups.iter().map(|it| BackupInfo::listed(&state, it)).collect() }))
 }
 
 /// Oldest first.
@@ -209,13 +291,20 @@ pub(super) async fn start_restore(
     let agent = restore_agent(&state, request.agent.as_deref(), &app, &mode)?;
     check_restore(&state, &agent, &app, &mode)?;
     let volume = InstanceId::new_id(&app, random_uuid());
-    if !is_id {
-        let listed = list_on(&context, &state, &agent, from.clone()).await?;
-        backup = BackupSeries::find(&state, from.as_str())?.choose(&state, &listed, Some(LATEST_BACKUP))?.id;
-    }
+    let listed = list_on(&context, &state, &agent, from.clone()).await;
+    let chosen = if is_id {
+        // The job reports an unknown id, or a store that is down.
+        listed.unwrap_or_default().into_iter().find(|it| it.id.starts_with(&backup))
+    } else {
+        let latest =
+            BackupSeries::find(&state, from.as_str())?.choose(&state, &listed?, Some(LATEST_BACKUP))?;
+        backup.clone_from(&latest.id);
+        Some(latest)
+    };
     let job = VolumeJob::Restore { store, app: from, backup, volume: volume.clone(), only: Vec::new() };
     let job = context.agents().start_job(&agent, volume.as_str(), &job).await?;
-    Ok(Json(describe_restore(&context, agent, volume, job)))
+    let backup = chosen.map(|it| BackupInfo::listed(&state, &it));
+    Ok(Json(BackupRestore { backup, ..describe_restore(&context, agent, volume, job) }))
 }
 
 pub(super) async fn show_restore(
@@ -241,6 +330,7 @@ fn describe_restore(
     let state = context.store().snapshot();
     BackupRestore {
         hostname: state.agents.get(&agent).map(|row| row.info.hostname.clone()).unwrap_or_default(),
+        backup: None,
         is_done: matches!(job, VolumeJobState::Done(_)) && state.persistent_volume(&agent, &volume).is_some(),
         failure: if let VolumeJobState::Failed(failure) = job { Some(failure.message) } else { None },
         volume,

@@ -16,8 +16,10 @@ use crate::agent_client::{AgentClient, unexpected_output};
 use crate::service::ClusterService;
 use platformd_base::env::{self, random_uuid};
 use platformd_base::store::View;
-use platformd_core::domain::{AgentId, CompletedBackup, FileContent, InstanceId, VolumeFailure};
-use platformd_core::planner::volume_backups::{is_maintenance_due, plan_backups};
+use platformd_core::domain::{
+    AgentId, CompletedBackup, FileContent, InstanceId, Level, Timestamp, VolumeFailure,
+};
+use platformd_core::planner::volume_backups::{backup_context, is_maintenance_due, plan_backups};
 use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource, VolumeJob, VolumeJobOutput};
 use platformd_core::state::{BackupChange, BackupSubject, ClusterState, Command};
 
@@ -108,7 +110,13 @@ impl BackupRunner {
     ) -> Result<CompletedBackup, VolumeFailure> {
         let job = VolumeJob::BackUp(Box::new(self.backup_job(subject, agent).await?));
         match self.agents.run_job(agent, id, job, SILENCE_MAX).await? {
-            VolumeJobOutput::BackedUp(completed) => Ok(completed),
+            VolumeJobOutput::BackedUp(mut completed) => {
+                // Earlier masters would drop these fields, and so have another state.
+                if self.store.snapshot().0.level() < Level::V0_4 {
+                    (completed.backup.tags, completed.report) = Default::default();
+                }
+                Ok(completed)
+            }
             _ => Err(unexpected_output()),
         }
     }
@@ -116,7 +124,8 @@ impl BackupRunner {
     async fn backup_job(&self, subject: &BackupSubject, agent: &AgentId) -> Result<BackupJob, String> {
         let (state, now) = (self.store.snapshot().0, self.store.clock());
         let store = self.service.backup_store(&state).map_err(|error| error.to_string())?;
-        let keep = state.volume_backups.policy.as_ref().map(|policy| policy.keep).ok_or("backups are off")?;
+        let keep =
+            state.volume_backups.writing_policy().map(|policy| policy.keep).ok_or("backups are off")?;
         let maintain =
             state.volume_backups.records.get(subject).is_some_and(|record| is_maintenance_due(record, now));
         let (volume, source, existing) = match subject {
@@ -127,9 +136,7 @@ impl BackupRunner {
                 (id.clone(), BackupSource::Volume { app: volume.app, plan }, existing)
             }
             BackupSubject::Cluster => {
-                // A rehearsal of a restore has another epoch, so it displaces no backup of the real cluster.
-                let cluster = state.cluster.as_ref().ok_or("the cluster has no state yet")?;
-                let series = InstanceId::new(format!("{cluster}-{}", state.epoch));
+                let series = InstanceId::new(state.backup_identity().ok_or("the cluster has no state yet")?);
                 // Otherwise each restored cluster would report this backup as interrupted.
                 let mut saved = ClusterState::clone(&state);
                 if let Some(record) = saved.volume_backups.records.get_mut(subject) {
@@ -140,7 +147,11 @@ impl BackupRunner {
                 (series, BackupSource::Cluster(FileContent::new(&bytes)), Vec::new())
             }
         };
-        Ok(BackupJob { store, volume, source, keep, existing, now, maintain })
+        let context = backup_context(&state, subject, now);
+        // An earlier agent would expire the backups of other clusters by their age. With this time, none is old.
+        let knows_clusters = state.agents.get(agent).is_some_and(|row| row.info.level >= Level::V0_4);
+        let now = if knows_clusters { now } else { Timestamp::default() };
+        Ok(BackupJob { store, volume, source, keep, existing, now, maintain, context })
     }
 }
 

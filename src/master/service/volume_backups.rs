@@ -8,8 +8,11 @@ use crate::keyring::Plaintext;
 use platformd_base::store::View;
 use platformd_core::api_types::volume_backups::{BackupTargetRequest, MoveRequest};
 use platformd_core::domain::volume_backup::BACKUP_SCHEDULE;
-use platformd_core::domain::{AgentId, AppId, BackupPolicy, BackupStore, KeepRule, Level, VolumeStatus};
+use platformd_core::domain::{
+    AgentId, AppId, BackupPolicy, BackupStore, KeepRule, Level, StoreOptions, Timestamp, VolumeStatus,
+};
 use platformd_core::planner::volume_moves::plan_move;
+use platformd_core::responses::volume_backups::OpenFinding;
 use platformd_core::state::{
     BACKUP_STORE_KEY, BackupChange, BackupSubject, ClusterState, Command, MoveChange, PersistentVolume,
     SettingRow, VolumeMove,
@@ -88,6 +91,7 @@ impl ClusterService {
         &self,
         state: &ClusterState,
         request: BackupTargetRequest,
+        now: Timestamp,
     ) -> Result<(BackupPolicy, BackupStore), ServiceError> {
         let invalid = |problem: String| ServiceError::Invalid(format!("Nothing was changed: {problem}"));
         let (policy, store) = (state.volume_backups.policy.as_ref(), self.backup_store(state).ok());
@@ -103,6 +107,22 @@ impl ClusterService {
         let store = BackupStore { url, password, env, marker: None };
         store.check().map_err(invalid)?;
         let keep = request.keep.as_deref().map(KeepRule::parse).transpose().map_err(invalid)?;
+        let has_level = state.level() >= Level::V0_4;
+        if !has_level && (request.verify.is_some() || request.read_only.is_some() || request.adopt) {
+            return Err(ServiceError::NeedsLevel(Level::V0_4));
+        }
+        let is_new = policy.is_none_or(|it| it.url != store.public_url());
+        let earlier = policy.map(|it| it.options).unwrap_or_default();
+        let options = StoreOptions {
+            is_read_only: request.read_only.unwrap_or(earlier.is_read_only),
+            verify: request.verify.or(earlier.verify).or((is_new && has_level).then_some(true)),
+            adoption: request.adopt.then_some((state.epoch, now)).or(earlier.adoption.filter(|_| !is_new)),
+        };
+        if request.adopt && options.is_read_only {
+            return Err(invalid(
+                "a cluster that only reads the store cannot adopt backups; add --read-only=false".into(),
+            ));
+        }
         let policy = BackupPolicy {
             url: store.public_url(),
             schedule: request
@@ -110,6 +130,7 @@ impl ClusterService {
                 .unwrap_or_else(|| policy.map_or(BACKUP_SCHEDULE, |it| &it.schedule).to_owned()),
             timezone: request.timezone.unwrap_or_else(|| policy.map_or("UTC", |it| &it.timezone).to_owned()),
             keep: keep.or(policy.map(|it| it.keep)).unwrap_or_default(),
+            options,
         };
         let schedule = policy.parse_schedule().map_err(|error| invalid(error.to_string()))?;
         if schedule.next_after(state.now).and_then(|first| schedule.next_after(first)).is_none() {
@@ -150,6 +171,11 @@ impl ClusterService {
         let state = self.state_for_volume_jobs().await?;
         super::volumes::check_can_change(&state)?;
         self.backup_store(&state)?;
+        if state.volume_backups.writing_policy().is_none() {
+            return Err(ServiceError::Conflict(
+                "This cluster only reads the store; 'platformd volumes backup-to --read-only=false' changes that".to_owned(),
+            ));
+        }
         let mut volumes =
             name.map_or_else(|| Ok(state.persistent_volumes(None)), |name| find_volumes(&state, name))?;
         volumes.retain(|volume| state.backup_plan(volume).is_some());
@@ -163,6 +189,47 @@ impl ClusterService {
         let change = BackupChange::Request(subjects.into_iter().collect());
         self.propose_accepted(caller, Command::ChangeBackups(Box::new(change))).await?;
         Ok(volumes)
+    }
+
+    /// Accepts the findings about the volumes that [`find_volumes`] finds, or else about the state. Returns them.
+    ///
+    /// # Errors
+    /// `Conflict` if there are none, or a backup runs, which would report them again.
+    pub async fn accept_findings(
+        &self,
+        caller: &Caller,
+        name: Option<&str>,
+    ) -> Result<Vec<String>, ServiceError> {
+        let state = self.state_for_recoveries().await?;
+        let subjects = match name {
+            Some(name) => {
+                find_volumes(&state, name)?.into_iter().map(|it| BackupSubject::Volume(it.instance)).collect()
+            }
+            None => vec![BackupSubject::Cluster],
+        };
+        let what = name.unwrap_or("the cluster's state");
+        let (mut backups, mut facts) = (Vec::new(), Vec::new());
+        for subject in subjects {
+            let Some(record) = state.volume_backups.records.get(&subject) else { continue };
+            let Some(latest) = record.latest().filter(|it| it.report.open_findings().is_some()) else {
+                continue;
+            };
+            if record.running.is_some() {
+                return Err(ServiceError::Conflict(format!(
+                    "A backup of {what} is running; repeat this when it has ended"
+                )));
+            }
+            facts.extend(OpenFinding::all_of(latest).into_iter().map(|it| it.fact));
+            backups.push((subject, latest.backup.id.clone()));
+        }
+        if backups.is_empty() {
+            return Err(ServiceError::Conflict(format!(
+                "The backups of {what} have nothing to accept; see 'platformd backup status'"
+            )));
+        }
+        self.propose_accepted(caller, Command::ChangeBackups(Box::new(BackupChange::Accept(backups))))
+            .await?;
+        Ok(facts)
     }
 
     /// # Errors

@@ -17,7 +17,7 @@ pub(super) fn problems(state: &ClusterState, whole_state: &ClusterState) -> Vec<
             let ImageVolume { name, app, path, .. } = volume;
             let has_data = state.current(app).is_some_and(|current| current.spec.is_backed_up());
             let (code, message) = match whole_state.image_volume_status(volume) {
-                ImageVolumeStatus::Needed if has_data && state.volume_backups.policy.is_some() => (
+                ImageVolumeStatus::Needed if has_data && state.volume_backups.writing_policy().is_some() => (
                     ProblemCode::ImageVolumeUnprotected,
                     format!(
                         "{path}, a VOLUME of its image, is in no backup; mount a volume there, or set backup.enabled to false if that is intended"

@@ -3,6 +3,7 @@
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{ParsedSchedule, Timestamp};
 use platformd_core::planner::volume_backups::is_backup_overdue;
+use platformd_core::responses::volume_backups::OpenFinding;
 use platformd_core::state::{BackupRecord, BackupSubject, ClusterState};
 
 /// Maximum number of problems of each kind.
@@ -10,16 +11,20 @@ const PROBLEMS_MAX: usize = 20;
 
 pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let backups = &state.volume_backups;
-    let Some(schedule) = backups.policy.as_ref().and_then(|policy| policy.parse_schedule().ok()) else {
+    let Some(schedule) = backups.writing_policy().and_then(|policy| policy.parse_schedule().ok()) else {
         return Vec::new();
     };
-    let of_volumes = state.backed_up_volumes(None).into_iter().filter_map(|(volume, plan)| {
+    let of_volumes = state.backed_up_volumes(None).into_iter().filter_map(|(volume, _)| {
         let (record, name) = (backups.of_volume(&volume.instance)?, volume.instance.short());
-        let advice = match record.is_suspended(plan.pause_limit) {
-            true => format!("no more are scheduled until the pause is longer, or 'platformd volumes backup {name}' succeeds"),
-            false => format!("'platformd volumes backup {name}' makes one now"),
-        };
-        problem(record, &schedule, now, Subject::App(volume.app.to_string()), &format!("volume {name}"), &advice)
+        let advice = format!("'platformd volumes backup {name}' makes one now");
+        problem(
+            record,
+            &schedule,
+            now,
+            Subject::App(volume.app.to_string()),
+            &format!("volume {name}"),
+            &advice,
+        )
     });
     let of_cluster = backups.records.get(&BackupSubject::Cluster).and_then(|record| {
         let advice = "'platformd volumes backup' makes one now";
@@ -49,7 +54,23 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
         Problem { agent_id: Some(row.info.id.to_string()), ..problem }
     });
     let problems = of_volumes.take(PROBLEMS_MAX).chain(of_cluster).chain(of_agents.take(PROBLEMS_MAX));
-    problems.chain(of_hosts.take(PROBLEMS_MAX)).collect()
+    problems.chain(of_hosts.take(PROBLEMS_MAX)).chain(findings(state).take(PROBLEMS_MAX)).collect()
+}
+
+fn findings(state: &ClusterState) -> impl Iterator<Item = Problem> {
+    // The view of a scope has the records of all volumes, but only its own apps.
+    let is_visible =
+        |subject: &BackupSubject| subject.app().is_none_or(|app| !state.apps_of_volume(&app).is_empty());
+    let records = state.volume_backups.records.iter().filter(move |(subject, _)| is_visible(subject));
+    records.flat_map(|(subject, record)| {
+        record.latest().into_iter().flat_map(OpenFinding::all_of).map(move |finding| {
+            let subject = match subject.app() {
+                Some(app) => Subject::App(app.to_string()),
+                None => Subject::Cluster("backup-to".to_owned()),
+            };
+            Problem::new(finding.code, subject, finding.message())
+        })
+    })
 }
 
 fn problem(
