@@ -44,4 +44,4 @@ pub mod stored_images;
 pub mod tokens;
 pub(super) mod top;
 pub(super) mod update;
-pub(super) mod volumes;
+pub mod volumes;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use self::secrets::{KeyFiles, Purpose};
 use crate::cli::commands::save_backup::{self, NO_VOLUMES, SaveFlags};
+use crate::cli::commands::volumes::backup_status::BackupStatusCommand;
 use crate::cli::output::screen::confirm;
 use crate::cli::output::table::{count_of, rounded};
 use crate::cli::output::{now, print};
@@ -22,7 +23,7 @@ const INVARIANTS_MAX: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum RecoveryCommand {
-    /// Save, verify and restore backups of the cluster's state
+    /// Show what is backed up; save, verify and restore the cluster's state
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Make a cluster of one stopped master, after the majority was lost
@@ -41,6 +42,8 @@ pub enum RecoveryCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum BackupCommand {
+    #[command(flatten)]
+    Status(BackupStatusCommand),
     Save(SaveFlags),
     /// Check a backup and show what it holds
     Verify {
@@ -72,6 +75,7 @@ pub struct DataDir {
 pub async fn run(command: RecoveryCommand) -> Result<(), ExitError> {
     match command {
         RecoveryCommand::Backup(BackupCommand::Save(flags)) => save_backup::run(flags).await,
+        RecoveryCommand::Backup(BackupCommand::Status(command)) => command.run().await,
         RecoveryCommand::Backup(BackupCommand::Verify { file, keys }) => verify(&file, &keys),
         RecoveryCommand::Backup(BackupCommand::Restore { file, dir, keys }) => {
             restore(&file, &dir.checked()?, &keys)

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::client::http::{MasterClient, get_stream};
-use crate::output::print;
 use crate::output::table::count_of;
+use crate::output::{print, print_note};
 use crate::{ExitError, MasterAddress, disk_advice, exit_code};
 use platformd_base::backup_file::{self, BACKUP_BYTES_MAX, FileError, FormatError};
 use platformd_base::env::text::is_standard_stream;
@@ -17,6 +17,8 @@ use platformd_base::env::text::is_standard_stream;
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub const NO_VOLUMES: &str = "Volumes are not in a backup: their data stays on the agents.\n";
+
+const STATUS_ADVICE: &str = "'platformd backup status' shows whether they have backups of their own.\n";
 
 /// Save the state of a running cluster to a file, without the data in volumes
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -39,6 +41,10 @@ pub async fn run(flags: SaveFlags) -> Result<(), ExitError> {
     let bytes = download(master, flags.stale).await?;
     backup_file::check(&bytes).map_err(|problem| not_saved(master, &format!("the response {problem}")))?;
     if is_piped {
+        // cron mails all output of a script.
+        if std::io::stderr().is_terminal() {
+            print_note("this backup holds no volumes; see 'platformd backup status'");
+        }
         // A reader that ends early has no backup, so that is an error, too.
         let mut output = std::io::stdout().lock();
         let written = output.write_all(&bytes).and_then(|()| output.flush());
@@ -46,7 +52,11 @@ pub async fn run(flags: SaveFlags) -> Result<(), ExitError> {
             .map_err(|error| not_saved(master, &format!("cannot write to the standard output: {error}")));
     }
     backup_file::write(file, &bytes)?;
-    print(&format!("Saved {} to {}.\n{NO_VOLUMES}", count_of(bytes.len() as u64, "byte"), file.display()))
+    print(&format!(
+        "Saved {} to {}.\n{NO_VOLUMES}{STATUS_ADVICE}",
+        count_of(bytes.len() as u64, "byte"),
+        file.display()
+    ))
 }
 
 async fn download(master: &MasterClient, stale: bool) -> Result<Vec<u8>, ExitError> {

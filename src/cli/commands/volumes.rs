@@ -1,5 +1,6 @@
 //! `platformd volumes`, and what other commands say about the persistent volumes that they affect.
 
+pub mod backup_status;
 mod backups;
 mod moves;
 mod recover;
@@ -61,7 +62,7 @@ pub enum VolumesCommand {
     Backups {
         #[command(flatten)]
         master: MasterAddress,
-        /// An app or a project, which need not exist [default: all that have volumes]
+        /// An app or a project, which need not exist [default: all that have volumes, or else all in the store]
         app: Option<String>,
         /// Output format
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
@@ -212,6 +213,9 @@ const COLUMNS: &[Column<VolumeInfo>] = &[
     }),
     column("BACKUP", Width::UnlessEmpty, |volume, now| backups::summary(volume.backup.as_ref(), now)),
     column("MOVING TO", Width::UnlessEmpty, |volume, _| volume.moving_to.clone().unwrap_or_default()),
+    column("VERIFIED", Width::UnlessEmpty, |volume, now| {
+        backups::verified(volume.backup.as_ref(), now).unwrap_or_default()
+    }),
 ];
 
 async fn list(master: &MasterClient, app: Option<&str>, format: OutputFormat) -> Result<(), ExitError> {

@@ -6,6 +6,7 @@ use clap::{Arg, Subcommand};
 
 use super::{Arguments, ManualCommand, help};
 use crate::commands::save_backup::{self, SaveFlags};
+use crate::commands::volumes::backup_status::BackupStatusCommand;
 use crate::{ClientCommand, ExitError, exit_code};
 
 const AFTER_HELP: &str = "This is the client alone. Commands marked (Linux) need the full program, on Linux.\n\
@@ -19,7 +20,7 @@ const MISSING_BACKUP_COMMANDS: [&str; 2] = ["verify", "restore"];
 enum Command {
     #[command(flatten)]
     Client(ClientCommand),
-    /// Save backups of the cluster's state; 'backup verify' and 'backup restore' need Linux
+    /// Show what is backed up, and save the cluster's state; 'backup verify' and 'backup restore' need Linux
     #[command(subcommand)]
     Backup(BackupCommand),
     #[command(flatten)]
@@ -29,6 +30,8 @@ enum Command {
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
     Save(SaveFlags),
+    #[command(flatten)]
+    Status(BackupStatusCommand),
 }
 
 /// Runs the command in `arguments`, the first of which is the program's name.
@@ -48,6 +51,7 @@ pub fn run(version: &'static str, arguments: Vec<OsString>) -> Result<(), ExitEr
     match Arguments::<Command>::parse(tree(), arguments)?.command {
         Command::Client(command) => runtime()?.block_on(command.run(Box::new(|| None))),
         Command::Backup(BackupCommand::Save(flags)) => runtime()?.block_on(save_backup::run(flags)),
+        Command::Backup(BackupCommand::Status(command)) => runtime()?.block_on(command.run()),
         Command::Manual(command) => command.run(tree()),
     }
 }

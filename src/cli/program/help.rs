@@ -90,7 +90,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("agents", "List, drain and remove agents"),
             ("members", "List, add and remove masters"),
             ("settings", "Manage the settings of the cluster"),
-            ("backup", "Save, verify and restore the cluster's state"),
+            ("backup", "Show what is backed up; save and restore the state"),
             ("recover", "Make a cluster of one master after the others were lost"),
             ("brake", "Release the brake after a restore or a loss of agents"),
             ("quota", "Manage the quotas and weights of roles"),

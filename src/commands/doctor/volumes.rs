@@ -14,8 +14,12 @@ pub(super) async fn check(master: &MasterClient) -> Option<Finding> {
     volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
     volumes.first()?;
     let check = Check("volumes");
-    let url = match get::<BackupTarget>(master, "/v1/backup-target").await {
-        Ok(BackupTarget { url: Some(url), .. }) => url,
+    let (url, verify) = match get::<BackupTarget>(master, "/v1/backup-target").await {
+        Ok(BackupTarget { read_only: true, .. }) => {
+            let fix = "if they need backups, run 'platformd volumes backup-to URL --read-only=false'";
+            return Some(check.warning("are not backed up, since this cluster only reads its store", fix));
+        }
+        Ok(BackupTarget { url: Some(url), verify, .. }) => (url, verify),
         Ok(_) => return Some(check.warning("are not backed up", "run 'platformd volumes backup-to URL'")),
         Err(_) => {
             let advice = "log in as an admin, while masters of this release run";
@@ -36,5 +40,13 @@ pub(super) async fn check(master: &MasterClient) -> Option<Finding> {
         rounded(now().since(at))
     );
     let is_overdue = oldest.backup.as_ref().is_some_and(|status| status.is_overdue);
-    Some(if is_overdue { check.warning(message, fix) } else { check.ok(message) })
+    Some(match verify {
+        _ if is_overdue => check.warning(message, fix),
+        Some(true) => check.ok(message),
+        Some(false) => check.ok(format!("{message}; none is read back")),
+        // A warning would change the exit code of a cluster that was only upgraded.
+        None => check.ok(format!(
+            "{message}; none is read back, until 'platformd volumes backup-to --verify' allows a weekly download"
+        )),
+    })
 }

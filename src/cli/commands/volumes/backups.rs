@@ -13,14 +13,14 @@ use crate::apps::parse_name;
 use crate::client::http::{self, MasterClient, Response, encode_segment, send, send_bytes};
 use crate::client::json::Json;
 use crate::output::screen::Screen;
-use crate::output::table::{Column, Width, age, column, format_table};
+use crate::output::table::{Column, Width, age, column, format_table, join};
 use crate::output::{now, print, print_note};
 use crate::{ExitError, OutputFormat, exit_code};
 use platformd_base::env::private_file::read_private;
 use platformd_base::env::{random_u64, text};
 use platformd_core::api_types::volume_backups::{
-    BackupInfo, BackupList, BackupRequest, BackupRestore, BackupRestoreRequest, BackupStatus, BackupTarget,
-    BackupTargetRequest,
+    BackedUpApps, BackupInfo, BackupList, BackupRequest, BackupRestore, BackupRestoreRequest, BackupStatus,
+    BackupTarget, BackupTargetRequest,
 };
 use platformd_core::api_types::volumes::{VolumeInfo, VolumeList};
 use platformd_core::domain::volume_backup::STORE_VARIABLES;
@@ -55,8 +55,17 @@ pub struct TargetFlags {
     /// For how many days, weeks and months one backup stays [default: 7d,4w,6m]
     #[arg(long, value_name = "RULE", value_parser = KeepRule::parse)]
     keep: Option<KeepRule>,
+    /// Download one backup of each volume every week, to prove that it can be restored [default: true for a new store]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    verify: Option<bool>,
+    /// Only restore from the store, and neither write nor delete there; for staging and rehearsals
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    read_only: Option<bool>,
+    /// Let the backups that other clusters have made until now expire by --keep; only if this cluster replaces them
+    #[arg(long)]
+    adopt: bool,
     /// Make no more backups, and forget the credentials and the password; the backups stay in the store
-    #[arg(long, conflicts_with_all = ["target", "env_file", "password_file", "schedule", "timezone", "keep"])]
+    #[arg(long, conflicts_with_all = ["target", "env_file", "password_file", "schedule", "timezone", "keep", "verify", "read_only", "adopt"])]
     off: bool,
 }
 
@@ -131,7 +140,8 @@ pub(super) async fn set_target(master: &MasterClient, flags: TargetFlags) -> Res
     }
     // Made here, so that it is known also if the response is lost.
     let generate = || (0..3).map(|_| format!("{:016x}", random_u64())).collect::<String>();
-    let generated = (password.is_none() && current.url.is_none()).then(generate);
+    let generated =
+        (password.is_none() && current.url.is_none() && flags.read_only != Some(true)).then(generate);
     let request = BackupTargetRequest {
         url: flags.target,
         password: password.or_else(|| generated.clone()),
@@ -139,6 +149,9 @@ pub(super) async fn set_target(master: &MasterClient, flags: TargetFlags) -> Res
         schedule: flags.schedule,
         timezone: flags.timezone,
         keep: flags.keep.map(|rule| rule.to_string()),
+        verify: flags.verify,
+        read_only: flags.read_only,
+        adopt: flags.adopt,
     };
     let response = send(master, Method::PUT, TARGET_PATH, Some(Json::of(&request))).await;
     let refusals = [StatusCode::UNPROCESSABLE_ENTITY, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
@@ -159,17 +172,28 @@ pub(super) async fn set_target(master: &MasterClient, flags: TargetFlags) -> Res
     target.warnings.iter().for_each(|warning| print_note(warning));
     // The standard output has only the password, so that it can go to a file.
     describe_target(&target).lines().take(1).for_each(print_note);
+    if target.read_only {
+        return Ok(());
+    }
+    if target.verify == Some(true) && current.verify != target.verify {
+        print_note(
+            "one backup of each volume is downloaded and verified every week; --verify=false turns that off",
+        );
+    }
     print_note("'platformd volumes backup' backs up all volumes now");
     Ok(())
 }
 
-fn describe_target(target: &BackupTarget) -> String {
+pub(super) fn describe_target(target: &BackupTarget) -> String {
     let BackupTarget {
         url: Some(url), schedule: Some(schedule), timezone: Some(zone), keep: Some(keep), ..
     } = target
     else {
         return "backups of volumes are off\n".to_owned();
     };
+    if target.read_only {
+        return format!("this cluster only reads the backups in {url}, and makes none\n");
+    }
     let (next, latest) =
         (target.next_at.as_deref().unwrap_or("never"), summary(target.cluster.as_ref(), now()));
     format!(
@@ -181,10 +205,52 @@ fn describe_target(target: &BackupTarget) -> String {
 pub(super) fn summary(status: Option<&BackupStatus>, now: platformd_core::domain::Timestamp) -> String {
     let Some(status) = status else { return String::new() };
     let latest = status.latest.as_ref().map_or("never".to_owned(), |it| format!("{} ago", age(&it.at, now)));
+    let is_unpaused = status.latest.as_ref().is_some_and(|it| it.is_unpaused);
+    let latest = if is_unpaused { format!("{latest}, unpaused") } else { latest };
     match status {
         BackupStatus { is_in_progress: true, .. } => format!("{latest}, running"),
         BackupStatus { failure: Some(_), .. } => format!("{latest}, failing"),
+        _ if !status.findings.is_empty() => format!("{latest}, needs attention"),
         _ => latest,
+    }
+}
+
+/// For a cell of a table.
+pub(super) fn verified(
+    status: Option<&BackupStatus>,
+    now: platformd_core::domain::Timestamp,
+) -> Option<String> {
+    Some(format!("{} ago", age(status?.verified_at.as_ref()?, now)))
+}
+
+/// What a user should know about the latest complete backup.
+pub(super) fn notes(status: &BackupStatus) -> Vec<String> {
+    let fallback = status
+        .copy_failure
+        .iter()
+        .map(|why| format!("the pause included the upload, for lack of a local copy: {why}"));
+    status.warning.iter().chain(&status.findings).cloned().chain(fallback).collect()
+}
+
+/// What a user should know before restoring it.
+pub(super) fn print_caveats(backup: &BackupInfo) {
+    let caveats = [
+        (
+            backup.is_unpaused,
+            "was made without a pause, so the files of a database may be corrupt; load its dump",
+        ),
+        (
+            backup.is_shrunk,
+            "was made after the volume had shrunk; 'platformd volumes backups' lists earlier ones",
+        ),
+        (backup.is_damaged, "lacks data that the store has lost"),
+        (
+            backup.is_of_other_cluster,
+            "was made by another cluster, or by this one before its state was restored",
+        ),
+    ];
+    for (_, caveat) in caveats.into_iter().filter(|(applies, _)| *applies) {
+        print_note(&format!("backup {} {caveat}", backup.id));
     }
 }
 
@@ -222,7 +288,7 @@ pub(super) async fn back_up(
     let mut failures = Vec::new();
     let mut report = |what: String, status: Option<&BackupStatus>| match status {
         Some(status @ BackupStatus { failure: None, latest: Some(latest), .. }) => {
-            status.warning.iter().for_each(|warning| print_note(warning));
+            notes(status).iter().for_each(|note| print_note(note));
             let seconds = Duration::from_millis(status.pause_millis).as_secs_f64();
             let pause =
                 if status.pause_millis == 0 { String::new() } else { format!(", paused for {seconds:.1} s") };
@@ -252,7 +318,7 @@ pub(super) async fn back_up(
     if failures.is_empty() { Ok(()) } else { Err(failed(failures.join("; "))) }
 }
 
-fn name_of(volume: &VolumeInfo) -> String {
+pub(super) fn name_of(volume: &VolumeInfo) -> String {
     format!("{} of {} on {}", volume.id.short(), volume.app, volume.hostname)
 }
 
@@ -266,27 +332,43 @@ const COLUMNS: &[Column<BackupInfo>] = &[
     column("AGE", Width::Full, |backup, now| age(&backup.at, now)),
     column("SIZE", Width::Full, |backup, _| format_size(backup.bytes)),
     column("NOTE", Width::UnlessEmpty, |backup, _| {
-        if backup.is_of_lost_volume { "of the lost volume".to_owned() } else { String::new() }
+        let notes = [
+            (backup.is_damaged, "damaged"),
+            (backup.is_unpaused, "unpaused"),
+            (backup.is_shrunk, "shrunk"),
+            (backup.is_verified && !backup.is_damaged, "verified"),
+            (backup.is_of_lost_volume, "of the lost volume"),
+            (backup.is_of_other_cluster, "of another cluster"),
+        ];
+        join(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note), ", ")
     }),
 ];
+
+/// The store may be slower than other reads.
+async fn read_store<T: DeserializeOwned>(master: &MasterClient, path: &str) -> Result<T, ExitError> {
+    let raw = send_bytes(master, Method::GET, path, bytes::Bytes::new(), RESPONSE_TIMEOUT).await?;
+    body_of(master, Response::new(raw.status, &raw.headers, &raw.body))
+}
 
 pub(super) async fn list(
     master: &MasterClient,
     app: Option<&str>,
     format: OutputFormat,
 ) -> Result<(), ExitError> {
-    let apps: BTreeSet<_> = match app {
+    let mut apps: BTreeSet<_> = match app {
         Some(app) => [parse_name(app)?].into(),
         None => get::<VolumeList>(master, None).await?.volumes.into_iter().map(|volume| volume.app).collect(),
     };
+    // If the store cannot say, the note below helps.
+    if apps.is_empty()
+        && let Ok(stored) = read_store::<BackedUpApps>(master, &format!("{TARGET_PATH}/apps")).await
+    {
+        apps.extend(stored.apps);
+    }
     let mut all = BackupList::default();
     for app in apps {
-        // The store may be slower than other reads.
-        let path = format!("{BACKUPS_PATH}?app={app}");
-        let raw = send_bytes(master, Method::GET, &path, bytes::Bytes::new(), RESPONSE_TIMEOUT).await?;
-        all.backups.extend(
-            body_of::<BackupList>(master, Response::new(raw.status, &raw.headers, &raw.body))?.backups,
-        );
+        all.backups
+            .extend(read_store::<BackupList>(master, &format!("{BACKUPS_PATH}?app={app}")).await?.backups);
     }
     if format == OutputFormat::Json {
         return Json::of(&all).print();
@@ -315,6 +397,7 @@ pub(super) async fn restore(
     let started: BackupRestore = body_of(master, response)?;
     let (volume, agent) = (&started.volume, &started.agent);
     print(&format!("restoring backup {} on {}\n", request.backup, started.hostname))?;
+    started.backup.iter().for_each(print_caveats);
     let path = format!(
         "{RESTORES_PATH}/{}?agent={}",
         encode_segment(volume.as_str()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::Instant;
 
-use super::backups::poll;
+use super::backups::{poll, print_caveats};
 use super::body_of;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send};
 use crate::client::json::Json;
@@ -40,6 +40,9 @@ pub struct RecoverFlags {
     /// Replace this volume, if several instances of an app have started empty
     #[arg(long, value_name = "VOLUME")]
     replace: Option<String>,
+    /// Also take a backup that was made without a pause, in which only a dump is consistent
+    #[arg(long)]
+    allow_unpaused: bool,
     /// Only show what would be restored
     #[arg(long)]
     dry_run: bool,
@@ -62,15 +65,25 @@ fn failed(message: String) -> ExitError {
 }
 
 pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<(), ExitError> {
-    let RecoverFlags { name, backup, from, only, agent, replace, .. } = flags;
+    let RecoverFlags { name, backup, from, only, agent, replace, allow_unpaused, .. } = flags;
     if flags.cancel {
         return cancel(master, &name).await;
     }
-    let request = RecoveryRequest { name, backup, from, agent, replace, only, is_replaced_absent: None };
+    let request = RecoveryRequest {
+        name,
+        backup,
+        from,
+        agent,
+        replace,
+        only,
+        allow_unpaused,
+        is_replaced_absent: None,
+    };
     let path = format!("{RECOVERIES_PATH}?dryRun=true");
     let mut info: RecoveryInfo =
         body_of(master, send(master, Method::POST, &path, Some(Json::of(&request))).await?)?;
     print(&describe_plan(&info))?;
+    info.backup.iter().for_each(print_caveats);
     if flags.dry_run {
         return print("this was a dry run; nothing was changed\n");
     }
