@@ -283,3 +283,22 @@ tests:
       - eval_time: 11m
         alertname: PlatformdVolumeBackupOld
         exp_alerts: []
+
+  - name: a backup that is not read back
+    interval: 1m
+    input_series:
+      - series: platformd_volume_backup_verified_age_seconds{cluster="dc1", instance="a", app="/shop", volume="7b3e91d0"}
+        values: 800000+60x9 0+60x5
+      - series: platformd_volume_backup_verified_age_seconds{cluster="dc1", instance="a", app="/db", volume="5c0ffee1"}
+        values: 604800+60x15
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PlatformdVolumeBackupUnverified
+        exp_alerts:
+          - exp_labels: { cluster: dc1, app: /shop, severity: warning }
+            exp_annotations:
+              summary: "No backup of a volume of /shop was read back for nine days."
+              action: platformd volumes backup /shop
+      - eval_time: 11m
+        alertname: PlatformdVolumeBackupUnverified
+        exp_alerts: []

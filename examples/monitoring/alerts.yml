@@ -141,3 +141,12 @@ groups:
         annotations:
           summary: "A volume of {{ $labels.app }} has had no complete backup for two days."
           action: platformd volumes backup {{ $labels.app }}
+
+      # The weekly verification is two days late. The metric is absent while it is off.
+      - alert: PlatformdVolumeBackupUnverified
+        expr: max by (cluster, app) (platformd_volume_backup_verified_age_seconds) > 9 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No backup of a volume of {{ $labels.app }} was read back for nine days."
+          action: platformd volumes backup {{ $labels.app }}

@@ -92,7 +92,7 @@ def start_prometheus():
     config = entry.sub(lambda found: "".join(found[0].replace(":8080", f":{port}") for port in http_ports), config)
     (directory / "prometheus.yml").write_text(config)
     alerts = re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text())
-    (directory / "alerts.yml").write_text(alerts.replace("[1m]", "[5s]").replace("50 * 3600", "2"))
+    (directory / "alerts.yml").write_text(alerts.replace("[1m]", "[5s]").replace("50 * 3600", "2").replace("9 * 86400", "2"))
     start("prometheus", "prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data",
           f"--web.listen-address=127.0.0.1:{prometheus_port}")
 
@@ -170,7 +170,7 @@ def miss_backups():
     api("PUT", "/v1/backup-target", {"url": f"{directory}/store", "password": "only-for-this-test", "schedule": "0 3 29 2 *"})
     volumes = [{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]
     api("PUT", "/v2/apps/db", {**SMALL, "cmd": "sleep 60", "container": {"type": "MESOS", "volumes": volumes}})
-    expect(("PlatformdVolumeBackupOld", "/db"))
+    expect(("PlatformdVolumeBackupOld", "/db"), ("PlatformdVolumeBackupUnverified", "/db"))
 
 
 def query_dashboards():

@@ -127,6 +127,8 @@ metrics! {
     BACKUP_FAILURES = "platformd_backup_failures_total" Counter Count Master [] "Scheduled backups that failed";
     VOLUME_BACKUP_AGE = "platformd_volume_backup_age_seconds" Gauge Seconds Master ["app", "volume"]
         "Time since the last complete backup of a volume, or since it should have one; the 1,000 oldest, only on the leader";
+    VOLUME_BACKUP_VERIFIED_AGE = "platformd_volume_backup_verified_age_seconds" Gauge Seconds Master ["app", "volume"]
+        "Time since a backup of a volume was read back, or since it should have one; for the same volumes, while verification is on";
     CERTIFICATE_EXPIRY = "platformd_certificate_expiry_days" Gauge Days Master ["source"]
         "Time until the first certificate of an app's host name expires; source is own, acme or cluster";
     DATACENTER_REACHABLE = "platformd_datacenter_reachable" Gauge Count Master ["datacenter"]

@@ -1,4 +1,4 @@
-//! The metric of the age of each volume's backup.
+//! The metrics of the age of each volume's backup, and of its verification.
 
 use std::sync::Arc;
 
@@ -17,13 +17,23 @@ pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, clock: Arc<dyn Clock
         }
         let (state, now) = (store.snapshot(), Timestamp::from_millis(clock.now_millis()));
         let records = state.volume_backups.records.iter();
-        let mut oldest: Vec<_> =
-            records.map(|(subject, record)| (record.unprotected_since(), subject)).collect();
+        let mut oldest: Vec<_> = records
+            .map(|(subject, record)| {
+                (record.unprotected_since(), subject, record.verified_at().unwrap_or(record.since))
+            })
+            .collect();
         oldest.sort();
-        for (since, subject) in oldest.into_iter().take(VOLUMES_MAX) {
+        for (since, subject, verified_at) in oldest.into_iter().take(VOLUMES_MAX) {
             if let (BackupSubject::Volume(volume), Some(app)) = (subject, subject.app()) {
                 let labels = [app.as_str(), volume.short()];
                 samples.set(&metrics::VOLUME_BACKUP_AGE, &labels, now.since(since).as_secs_f64());
+                if state.volume_backups.is_verifying() {
+                    samples.set(
+                        &metrics::VOLUME_BACKUP_VERIFIED_AGE,
+                        &labels,
+                        now.since(verified_at).as_secs_f64(),
+                    );
+                }
             }
         }
     })

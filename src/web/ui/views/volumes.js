@@ -12,7 +12,8 @@ import { icon } from '../status.js';
 /**
  * @typedef {{ id: string, app: string, agent: string, hostname: string, status: string, reservedBytes: number | null,
  *   usedBytes: number | null, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
- * @typedef {{ latest: { at: string } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null }} Backup
+ * @typedef {{ latest: { at: string, isUnpaused?: boolean } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null,
+ *   verifiedAt?: string, findings?: string[] }} Backup
  * @typedef {import('../router.js').Context<{ volumes?: Volume[], volumesOmitted: number }>} Context
  */
 
@@ -39,8 +40,15 @@ const size = (bytes) => (bytes === null ? '–' : formatBytes(bytes));
 /** @param {Volume} volume */
 function lastBackup({ backup, status }) {
   if (!backup) return ['inUse', 'stopped'].includes(status) ? html`<a href="docs/volume-backups">off</a>` : '–';
-  const { latest, isInProgress, isOverdue, failure } = backup, note = isInProgress ? 'running' : failure ? 'failing' : isOverdue && 'overdue';
-  return html`<span title="${failure ?? ''}">${(failure || isOverdue || !latest) && icon('warning')} ${latest ? `${formatDuration(secondsSince(latest.at))} ago` : 'never'}${note && html`<span class="soft">, ${note}</span>`}</span>`;
+  const { latest, isInProgress, isOverdue, failure, verifiedAt, findings = [] } = backup;
+  const problem = failure ?? findings.join('\n');
+  const notes = [
+    isInProgress ? 'running' : failure ? 'failing' : isOverdue && 'overdue',
+    findings.length > 0 && 'needs attention',
+    latest?.isUnpaused && 'unpaused',
+    latest && (verifiedAt ? `verified ${formatDuration(secondsSince(verifiedAt))} ago` : 'not verified'),
+  ].filter(Boolean).join(', ');
+  return html`<span title="${problem}">${(problem || isOverdue || !latest) && icon('warning')} ${latest ? `${formatDuration(secondsSince(latest.at))} ago` : 'never'}${notes && html`<span class="soft">, ${notes}</span>`}</span>`;
 }
 
 /**
