@@ -1,10 +1,10 @@
 //! Which backups of volumes expire, night after night. tests/peers/full/backup-store.sh does that with restic.
 
 use platformd::domain::{
-    Backup, BackupReport, BackupStore, BackupTags, CompletedBackup, FileContent, InstanceId, KeepRule,
-    Timestamp,
+    Backup, BackupContext, BackupReport, BackupStore, BackupTags, CompletedBackup, FileContent, InstanceId,
+    KeepRule, Timestamp,
 };
-use platformd::protocol::volume_jobs::{BackupContext, BackupJob, BackupSource};
+use platformd::protocol::volume_jobs::{BackupJob, BackupSource};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -5,11 +5,12 @@ use std::time::Duration;
 use super::VolumeJobs;
 use super::passes::{Passes, Upload};
 use super::restic::{COMPLETE, Call, Restic, Snapshot, UNPAUSED, VERIFIED};
+use platformd_core::domain::volume_backup::SAMPLES;
 use platformd_core::domain::{
     Backup, BackupFindings, BackupReport, CompletedBackup, KeepRule, Timestamp, VolumeFailure,
     condition_message,
 };
-use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource, SAMPLES};
+use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource};
 
 const CLUSTER_FILE: &str = "cluster.backup";
 
@@ -233,8 +234,7 @@ fn is_abandoned(snapshot: &Snapshot, job: &BackupJob, now: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use platformd_core::domain::{BackupStore, FileContent, InstanceId};
-    use platformd_core::protocol::volume_jobs::BackupContext;
+    use platformd_core::domain::{BackupContext, BackupStore, FileContent, InstanceId};
 
     #[test]
     fn forgets_only_own_incomplete_snapshots() {

@@ -153,6 +153,6 @@ pub use task::{Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus,
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp, parse_duration};
 pub use violation::Violation;
 pub use volume_backup::{
-    Backup, BackupFindings, BackupOptions, BackupPlan, BackupPolicy, BackupReport, BackupStore, BackupTags,
-    CompletedBackup, KeepRule, StoreOptions, VolumeFailure,
+    Backup, BackupContext, BackupFindings, BackupOptions, BackupPlan, BackupPolicy, BackupReport,
+    BackupStore, BackupTags, CompletedBackup, KeepRule, StoreOptions, VolumeFailure,
 };

@@ -366,3 +366,24 @@ impl From<String> for VolumeFailure {
         Self { message: super::condition_message(&message), exceeded_pause: None }
     }
 }
+
+/// The weekly check reads one of this many parts of a repository.
+pub const SAMPLES: u64 = 20;
+
+/// What the state knows that a backup needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupContext {
+    /// The id and epoch of the cluster.
+    pub cluster: Option<String>,
+    /// Backups from before this time count as those of this cluster.
+    pub adopted_at: Option<Timestamp>,
+    /// It has another volume after a move.
+    pub previous: Option<CompletedBackup>,
+    /// Whether to read the new backup back.
+    pub verify: bool,
+    /// The part to check, below [`SAMPLES`].
+    pub sample: u64,
+    /// For the cluster's state: the apps and projects with repositories, which restic cannot list.
+    pub apps: Vec<AppId>,
+}

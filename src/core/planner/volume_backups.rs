@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::domain::volume_backup::{BackupContext, SAMPLES};
 use crate::domain::{AgentId, ParsedSchedule, Timestamp};
-use crate::protocol::volume_jobs::{BackupContext, SAMPLES};
 use crate::state::{BackupChange, BackupRecord, BackupSubject, ClusterState};
 
 /// A failed backup is repeated after this time, until it has failed [`ATTEMPTS_MAX`] times in a row. Further attempts would

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AppId, Backup, BackupPlan, BackupStore, CompletedBackup, FileContent, InstanceId, KeepRule, Timestamp,
-    VolumeFailure,
+    AppId, Backup, BackupContext, BackupPlan, BackupStore, CompletedBackup, FileContent, InstanceId,
+    KeepRule, Timestamp, VolumeFailure,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,26 +70,6 @@ pub struct BackupJob {
     /// Agents before level 7 ignore it.
     #[serde(default)]
     pub context: BackupContext,
-}
-
-/// The weekly check reads one of this many parts of a repository.
-pub const SAMPLES: u64 = 20;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct BackupContext {
-    /// The id and epoch of the cluster.
-    pub cluster: Option<String>,
-    /// Backups from before this time count as those of this cluster.
-    pub adopted_at: Option<Timestamp>,
-    /// It has another volume after a move.
-    pub previous: Option<CompletedBackup>,
-    /// Whether to read the new backup back.
-    pub verify: bool,
-    /// The part to check, below [`SAMPLES`].
-    pub sample: u64,
-    /// For the cluster's state: the apps and projects with repositories, which restic cannot list.
-    pub apps: Vec<AppId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
