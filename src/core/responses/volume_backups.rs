@@ -103,7 +103,12 @@ impl BackupStatus {
         state.backup_plan(volume)?;
         let record = state.volume_backups.of_volume(&volume.instance);
         let mut status = record.map(|record| Self::of(record, &schedule, now)).unwrap_or_default();
-        status.latest = status.latest.or_else(|| recovered_backup(state, volume).map(BackupInfo::of));
+        if status.latest.is_none()
+            && let Some(backup) = recovered_backup(state, volume)
+        {
+            status.latest = Some(BackupInfo::of(backup));
+            status.verified_at = backup.tags.is_verified.then(|| backup.at.to_string());
+        }
         Some(status)
     }
 
