@@ -3,6 +3,7 @@
 
 # The default schedule would add a backup to a test that runs at 03:00.
 rare_schedule='0 3 29 2 *'
+copy_gate=$PWD/tests/peers/copy_gate.py
 
 # rclone serves $dir/s3 at $store_address.
 start_store() {
@@ -22,7 +23,8 @@ plain_restic() { # plain_restic NAME ARGUMENT...
 }
 
 # Puts a restic into $dir/bin. For the repository of an app, it stops at the step that $dir/hold names, and then writes its pid
-# to $dir/held. The two passes stop after they have read the number of bytes that follows the step.
+# to $dir/held. It first reads the number of bytes that follows the step. A step is a command of restic, or for `backup`: `upload`
+# from the local copy, and without one `first-pass` and `paused-pass`. New snapshots get the time in $dir/time, if that exists.
 wrap_restic() {
     real_restic=$(command -v restic)
     mkdir -p "$dir/bin"
@@ -34,6 +36,8 @@ SCRIPT
 echo "$*" >>"$dir/restic-arguments"
 step=$1
 [ "$1" != backup ] || if compgen -G "../../backup-pauses/*" >/dev/null; then step=paused-pass; else step=first-pass; fi
+[[ $PWD != */.backup/files ]] || step=upload
+[ "$1" != backup ] || [ ! -e "$dir/time" ] || set -- backup --time "$(<"$dir/time")" "${@:2}"
 if [[ $RESTIC_REPOSITORY == */app-* ]] && read -r wanted bytes 2>/dev/null <"$dir/hold" && [ "$wanted" = "$step" ]; then
     rm "$dir/hold"
     (
@@ -47,10 +51,26 @@ SCRIPT
     chmod +x "$dir/bin/restic"
 }
 hold_at() { rm -f "$dir/held" && echo "$1 ${2:-0}" >"$dir/hold"; } # hold_at STEP [BYTES]
-wait_until_held() { wait_for 180 "restic reaches its step" test -s "$dir/held"; }
+# Stops the agent's local copy of a directory at the top of a volume, until release_copy.
+hold_copy_at() { # hold_copy_at first-copy|paused-copy DIRECTORY
+    rm -f "$dir/held" "$2/gate"
+    /usr/bin/python3 "$copy_gate" "$1" "$2" "$dir/held" &
+    gate_pid=$!
+    pids+=("$gate_pid")
+    wait_for 30 "the gate is closed" test -e "$2/gate"
+}
+release_copy() { kill "$gate_pid" && { wait "$gate_pid" || true; } 2>/dev/null; }
+has_no_copy() { ! compgen -G "$1/volumes/.[bd]*"; } # has_no_copy DATA_DIRECTORY
+wait_until_held() { wait_for 180 "the backup reaches its step" test -s "$dir/held"; }
 
 volume() { platformd volumes list "$1" -o json | jq -r ".volumes[] | select(.status == \"inUse\" or .status == \"stopped\") | $2"; } # volume APP FILTER
 has_volume() { [ "$(volume "$1" "$2")" = "$3" ]; } # has_volume APP FILTER VALUE
 backup_ids() { platformd volumes backups "$1" -o json | jq -r '.backups[].id'; }
 wait_for_backup() { wait_for 300 "the backup ends" has_volume "$1" .backup.isInProgress false; }
 has_problem() { platformd status -o json | jq -e --arg code "$1" 'any(.. | objects; .code == $code)'; }
+
+# Runs the script again, where its processes and mounts end with it.
+run_isolated() { PLATFORMD_TEST_BINARY=$binary unshare --mount --pid --fork --kill-child --mount-proc "$@"; }
+mount_disk() { # mount_disk ext4|xfs SIZE DIRECTORY
+    truncate --size "$2" "$3.image" && "mkfs.$1" -q "$3.image" && mkdir "$3" && mount -o loop "$3.image" "$3"
+}

@@ -78,13 +78,17 @@ expect "nothing was stored" "" ls "$dir/s3/backups"
 expect "the password is printed only once" "" platformd volumes backup-to --keep 3d
 
 first_writer=$(writer)
-hold_at paused-pass
+hold_copy_at paused-copy "$(data)"
 succeeds volumes backup counter --detach
 wait_until_held
 ! is_running || fail "the task runs during the last pass"
 at_pause=$(counters "$(data)")
 # Long enough for the health check to fail.
 sleep 2.5
+hold_at upload
+release_copy
+wait_until_held
+is_running || fail "the task is paused during the upload"
 kill -CONT "$(cat "$dir/held")"
 wait_for_backup counter
 backup=$(backup_ids counter)
@@ -94,18 +98,25 @@ plain_restic app-counter restore --no-lock "$backup" --target "$dir/plain" >/dev
 expect "restic alone restores the files as they were in the pause" "$at_pause" counters "$dir/plain/data"
 expect "the metric has the volume" 1 count_matching '^platformd_volume_backup_age_seconds{app="/counter"' curl -fsS "$PLATFORMD_URL/metrics"
 
-hold_at paused-pass
+hold_copy_at paused-copy "$(data)"
 succeeds volumes backup counter --detach
 wait_until_held
 kill_agent h1
 wait_for 10 "the task runs without its agent" is_running
+release_copy
 start_named_agent h1
+wait_for 30 "the copy is deleted" has_no_copy "$dir/h1"
 wait_for_backup counter
 has_problem volume_backup_failing >/dev/null || fail "status does not list the failed backup"
 deploy '{"pauseSeconds": 2}'
-hold_at paused-pass
-refuses "longer than the pause of 2 s" volumes backup counter
-is_running || fail "the task is still paused"
+hold_copy_at paused-copy "$(data)"
+succeeds volumes backup counter --detach
+wait_until_held
+wait_for 20 "the task runs at the limit" is_running
+release_copy
+wait_for_backup counter
+refuses "longer than the pause of 2 s" backup status
+has_no_copy "$dir/h1" || fail "the copy is left"
 deploy '{"before": "exit 3"}'
 refuses "backup.before of /counter has failed: exit code 3" volumes backup counter
 expect "no failed backup is listed" "$backup" backup_ids counter
@@ -117,6 +128,7 @@ expect "only the complete snapshots are left" 2 eval 'plain_restic app-counter s
 dumped=$(backup_ids counter | tail -n 1) replaced=$(volume counter .id)
 refuses "has no backup '00000000'" volumes restore --backup 00000000 --app counter --replace "$replaced"
 succeeds volumes restore --backup "$dumped" --app counter --agent h2 --replace "$replaced"
+grep -q "made without a pause" "$dir/out" || fail "restore does not mark the backup"
 expect "the backup is restored on another agent" h2 volume counter .hostname
 expect "with its files" dumped cat "$(data)/dump"
 expect "the replaced volume stays" dumped cat "$dir/h1/volumes/$replaced/data/dump"
@@ -124,8 +136,9 @@ expect "the replaced volume stays" dumped cat "$dir/h1/volumes/$replaced/data/du
 echo wrong >"$(data)/dump"
 echo today >"$(data)/../uploads/photo"
 refuses "has no backup. Choose one of another volume with --backup, such as $dumped" volumes recover counter
-refuses "is available; pass --yes" volumes recover counter --backup latest
-succeeds volumes recover counter --backup latest --only data --yes
+refuses "made without a pause" volumes recover counter --backup latest --yes
+refuses "is available; pass --yes" volumes recover counter --backup latest --allow-unpaused
+succeeds volumes recover counter --backup latest --only data --yes --allow-unpaused
 expect "--only keeps the other directory" $'dumped\ntoday' cat "$(data)"/{dump,../uploads/photo}
 vanished=$(dirname "$(data)")
 mv "$vanished" "$dir/vanished"
@@ -133,7 +146,8 @@ kill -9 "$(writer)" 2>/dev/null || true
 wait_for 60 "status lists the volume" has_problem volume_unavailable
 wait_for 60 "the task has ended" has_volume counter .status stopped
 [ ! -e "$vanished" ] || fail "the app has started empty"
-succeeds volumes recover counter
+succeeds volumes recover counter --allow-unpaused
+expect "it shows the backup that it came from" "$dumped true" volume counter '.backup.latest | "\(.id) \(.isUnpaused)"'
 expect "the vanished volume is recovered" dumped cat "$(data)/dump"
 expect_match "a repeat changes nothing" "*already recovered*" platformd volumes recover counter
 

@@ -45,9 +45,9 @@ export PGHOST=198.51.100.3
 on 3 env --chdir "$dir/safe" /usr/bin/python3 "$repository/tests/peers/full/shop/tour.py" "$dir/page.md" || fail "the page differs"
 check_database "the restored shop" "$dir/expected"
 quietly on 4 platformd join "$(platformd token create --join 2>/dev/null)"
-wait_for 30 "the restored volume needs a backup" has_volume shop .backup.latest null
+wait_for 30 "the restored volume shows its backup" has_volume shop '.backup.latest != null' true
 quietly platformd volumes backup-to --schedule '* * * * *'
-wait_for 240 "the schedule makes a backup" has_volume shop '.backup.latest != null' true
+wait_for 240 "the schedule makes a backup" has_volume shop '.backup.latest.volume == .id' true
 expect "the new cluster makes backups beside the old ones" 2 \
     eval "platformd volumes backups -o json | jq '[.backups[].volume] | unique | length'"
 on 3 platformd doctor >"$dir/doctor.out" 2>&1 || true

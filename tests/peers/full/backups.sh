@@ -64,20 +64,28 @@ check_backup() { # check_backup ID
 }
 
 backup_with_fault() { # backup_with_fault STEP VICTIM
-    local machine before new outcome expected=complete started_at
+    local machine before new outcome expected=complete started_at agent_dir step=$1
     machine=$(machine_of_volume) before=$(backup_ids bank)
     cp "$dir/confirmed" "$dir/expected"
-    if [[ $1 == *-pass ]]; then hold_at "$1" 3000000; else hold_at "$1"; fi
+    agent_dir=$dir/machine-$machine/lib/platformd/agent
+    case $1 in
+    *-copy) hold_copy_at "$1" "$agent_dir/volumes/$(volume bank .id)/other" ;;
+    upload) hold_at "$1" 3000000 ;;
+    *) hold_at "$1" ;;
+    esac
+    # Gives the backup something to forget.
+    [ "$1" != forget ] || quietly plain_restic app-bank backup --tag "volume=$(volume bank .id),job=old" "$dir/expected"
     quietly platformd volumes backup bank --detach
     wait_until_held
     started_at=$SECONDS
-    [ "$1" != paused-pass ] || [ "$(paused)" = 2 ] || fail "the tasks run during the last pass"
-    release() { on "$machine" kill -CONT "$(cat "$dir/held")"; }
+    [ "$(paused)" = "$([ "$1" = paused-copy ] && echo 2 || echo 0)" ] || fail "$(paused) tasks are paused at $1"
+    release() { if [[ $step == *-copy ]]; then release_copy; else on "$machine" kill -CONT "$(cat "$dir/held")"; fi; }
     case $2 in
     agent)
         kill_unit "$machine" agent
         wait_for 10 "the tasks run without their agent" has_none_paused
-        wait_for 10 "restic has ended with the agent" on "$machine" test ! -e "/proc/$(cat "$dir/held")/cwd"
+        wait_for 10 "the agent has ended" on "$machine" test ! -e "/proc/$(unit_pid "$machine" agent)"
+        [[ $1 == *-copy ]] || wait_for 10 "restic has ended with the agent" on "$machine" test ! -e "/proc/$(cat "$dir/held")/cwd"
         start_unit "$machine" agent
         expected=failed
         ;;
@@ -90,7 +98,8 @@ backup_with_fault() { # backup_with_fault STEP VICTIM
         kill_store && release
         # restic repeats its requests. The store returns only when that has ended the backup, or after some of them.
         case $1 in
-        snapshots | paused-pass) wait_for_backup bank && expected=failed ;;
+        snapshots) wait_for_backup bank && expected=failed ;;
+        paused-copy) wait_for 20 "the pause ends without the store" has_none_paused ;;
         *) sleep 3 ;;
         esac
         start_store
@@ -112,7 +121,9 @@ backup_with_fault() { # backup_with_fault STEP VICTIM
     unpause) quietly on "$machine" docker unpause "$(container "$machine" /bank/db)" && release && expected=failed ;;
     esac
     wait_for $((started_at + 50 - SECONDS)) "nothing is paused beyond the limit" has_none_paused
+    if [[ $1 == *-copy && -e /proc/$gate_pid ]]; then release; fi
     wait_for_backup bank
+    wait_for 30 "no copy is left" has_no_copy "$agent_dir"
     wait_for 60 "the cluster is whole" is_whole
     has_none_paused || fail "a task is paused after the backup"
     outcome=$(volume bank '.backup.failure // "complete"')
@@ -132,10 +143,12 @@ backups() {
     umount "$dir/s3/full"
     db=$(container "$(machine_of_volume)" /bank/db)
     platformd volumes backup bank
-    for step in ${STEPS:-snapshots first-pass paused-pass tag forget}; do
-        for victim in agent leader restic store; do backup_with_fault "$step" "$victim"; done
+    for step in ${STEPS:-snapshots first-copy paused-copy upload check tag forget}; do
+        for victim in agent leader restic store; do
+            [[ $step == *-copy && $victim = restic ]] || backup_with_fault "$step" "$victim"
+        done
     done
-    for victim in hanging-agent watchdog agent-and-watchdog unpause; do backup_with_fault paused-pass "$victim"; done
+    for victim in hanging-agent watchdog agent-and-watchdog unpause; do backup_with_fault paused-copy "$victim"; done
     platformd volumes backup bank
     expect "the next backup leaves only complete snapshots" "$(backup_ids bank | wc -l)" eval 'plain_restic app-bank snapshots --json | jq length'
     quietly plain_restic app-bank check
