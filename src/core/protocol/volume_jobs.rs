@@ -3,11 +3,13 @@
 //! `PUT /v1/volume-jobs/ID` starts a [`VolumeJob`] unless the agent knows the id, and `GET` asks about it. Both respond with
 //! its [`VolumeJobState`]. So a job outlives the leader, and the next one finds its result. Agents keep jobs only in memory.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AppId, Backup, BackupPlan, BackupStore, CompletedBackup, FileContent, InstanceId, KeepRule, Timestamp,
-    VolumeFailure,
+    AppId, Backup, BackupContext, BackupPlan, BackupStore, CompletedBackup, FileContent, InstanceId,
+    KeepRule, Timestamp, VolumeFailure,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +47,10 @@ pub enum VolumeJob {
         from: InstanceId,
         to: InstanceId,
     },
+    /// Finds out who has used the store. Sent only to agents of level 7.
+    Survey {
+        store: BackupStore,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,12 +60,16 @@ pub struct BackupJob {
     pub volume: InstanceId,
     pub source: BackupSource,
     pub keep: KeepRule,
-    /// The volumes of this repository that still exist, or are lost and not yet recovered. The backups of others expire by their age.
+    /// The volumes of this repository that still exist, or are lost and not yet recovered. The backups of others
+    /// expire by their age, if they are those of this cluster.
     pub existing: Vec<InstanceId>,
     /// The leader's time.
     pub now: Timestamp,
     /// Whether to prune and check the repository.
     pub maintain: bool,
+    /// Agents before level 7 ignore it.
+    #[serde(default)]
+    pub context: BackupContext,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +100,15 @@ pub enum VolumeJobOutput {
     Measured(u64),
     /// The SHA-256 of the archive that the agent has sent or received for a move. The job has the id of the copy.
     Copied(String),
+    Surveyed(StoreSurvey),
+}
+
+/// What the backups of states in a store say.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreSurvey {
+    /// Each with its id and epoch.
+    pub clusters: BTreeSet<String>,
+    pub apps: BTreeSet<AppId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
