@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use super::Edit;
 use crate::domain::group::is_in_group;
-use crate::domain::{AppId, AppVersion};
+use crate::domain::{ActionKind, AppId, AppVersion};
 use crate::state::{ClusterState, DeploymentRow};
 
-/// The apps of the steps that are not finished, in their order.
+/// The apps of the steps that are not finished, in their order. Those that are only deleted do not count.
 pub(super) fn remaining_apps(deployment: &DeploymentRow) -> impl Iterator<Item = &AppId> {
     let steps = deployment.plan.steps.iter().skip(deployment.steps_done as usize);
-    steps.flat_map(|step| &step.actions).map(|action| &action.app)
+    steps
+        .flat_map(|step| &step.actions)
+        .filter(|action| action.kind != ActionKind::Stop)
+        .map(|action| &action.app)
 }
 
 /// Why the current configuration of an app gets no further attempt.
