@@ -8,6 +8,7 @@ use super::field::Field;
 use super::process::GRACE_SECONDS_MIN;
 use super::{Cluster, EXTENSION, Service};
 use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
+use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{Completion, FAILURES_MIN, RunSpec};
 use platformd_wire::app::decode_app;
 
@@ -17,8 +18,10 @@ const OPTIONS: [&str; 5] =
 /// Whether a service that 0.3.0 has deployed would only get these options. Its files have not changed then.
 pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
     let is_gained = |field: &FieldChange| {
+        let is_option =
+            field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name));
         field.from.is_null()
-            && field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name))
+            && (is_option || field.path.strip_prefix("/labels/") == Some(HIDDEN_FIELDS_LABEL))
     };
     !change.replaces_instances && !change.fields.is_empty() && change.fields.iter().all(is_gained)
 }

@@ -108,6 +108,7 @@ async fn restarts_nothing_to_hide_what_an_earlier_release_has_stored() {
     shop.set_password("hunter2");
     shop.hides("deploy . --dry-run", &["/env/CONN: \"(hidden)\""]).await;
     shop.set_password("hunter1");
+    shop.hides("deploy . --dry-run --exit-code", &[]).await;
     shop.hides("deploy . -d", &["change its value to hide it"]).await;
     assert_eq!(shop.started("db"), db);
 }
