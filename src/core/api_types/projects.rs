@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::AppId;
+pub use crate::domain::release::{RollbackRequest, SecretChoice};
 
 pub const MESSAGE_BYTES_MAX: usize = 1_000;
 pub const COMMIT_BYTES_MAX: usize = 80;
@@ -67,25 +68,6 @@ pub enum ReleaseResult {
     #[default]
     #[serde(other)]
     Unknown,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct RollbackRequest {
-    pub to: Option<u32>,
-    /// Writers that go back, too.
-    pub include: Vec<String>,
-    /// Needed if a secret of a writer differs.
-    pub secrets: Option<SecretChoice>,
-    pub message: Option<String>,
-    pub dry_run: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub enum SecretChoice {
-    Old,
-    Current,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

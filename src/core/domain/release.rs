@@ -1,5 +1,7 @@
 //! What belongs to a release besides definitions, and which changes in one are dangerous.
 
+use serde::{Deserialize, Serialize};
+
 use super::{AppData, AppId, Completion, Millionths, Port, RunSpec, secret_name};
 
 /// The secrets that `deploy` makes of a project's variables and files lie in this group below the project's own, as in
@@ -19,6 +21,25 @@ pub struct ReleaseValue {
     pub revision: u64,
     /// Whether it may be a password that a database has stored, too.
     pub is_credential: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct RollbackRequest {
+    pub to: Option<u32>,
+    /// Writers that go back, too.
+    pub include: Vec<String>,
+    /// Needed if a secret of a writer differs.
+    pub secrets: Option<SecretChoice>,
+    pub message: Option<String>,
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SecretChoice {
+    Old,
+    Current,
 }
 
 impl RunSpec {

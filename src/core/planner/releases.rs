@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_secrets};
-use crate::api_types::projects::{RollbackRequest, SecretChoice};
 use crate::domain::group::is_in_group;
+use crate::domain::release::{RollbackRequest, SecretChoice};
 use crate::domain::{ActionKind, AppData, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
 use crate::state::{ClusterState, Release, ReleaseOutcome, StartDeployment};
 
