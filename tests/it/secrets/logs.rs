@@ -113,7 +113,7 @@ fn quotes_no_secret_of_a_task_that_has_crashed() {
     cluster.expect("deploy web.json", 6, "cannot connect to ***");
     eventually("the last lines arrive", || {
         cluster
-            .run(&["status", "shop/web"], b"")
+            .run(&["explain", "shop/web"], b"")
             .1
             .contains("without the host: postgres://shop:***")
             .then_some(())
