@@ -91,9 +91,8 @@ async fn roll_back_project(
     flags: &RollbackFlags,
 ) -> Result<(), ExitError> {
     if !releases::are_supported(master).await? {
-        let text =
-            format!("{id} is a group, whose rollback needs masters of 0.4.0; roll back its apps one by one");
-        return Err(ExitError::new(exit_code::FAILED, text));
+        print_note("the rollback of a whole group needs masters of 0.4.0");
+        return Err(apps::not_found(master, id).await);
     }
     let to = flags.to.as_deref().map(str::parse).transpose().map_err(|_| {
         let text = format!("--to takes the number of a release; 'platformd releases {id}' lists them");

@@ -33,22 +33,18 @@ pub(super) async fn prepare(
     if flags.dry_run {
         return Ok(Vec::new());
     }
-    if !releases::are_supported(master).await? {
-        if flags.message.is_some()
-            || request.definitions.iter().any(|definition| definition.get("apps").is_some())
-        {
-            print_note("until all masters have 0.4.0, no release is recorded, and --prune deletes first");
-        }
-        return Ok(Vec::new());
-    }
-    if let Some(file) = flags.files.first() {
-        request.commit = commit_of(file).await;
-    }
-    // CI passes whole commit messages, and a long one must not fail the deployment.
-    request.message = flags.message.as_deref().map(|message| {
-        let kept = message.char_indices().take_while(|(at, next)| at + next.len_utf8() <= MESSAGE_BYTES_MAX);
-        kept.map(|(_, character)| character).collect()
+    let has_group = request.definitions.iter().any(|definition| {
+        let id = definition.get("id").and_then(|id| id.as_str()).unwrap_or_default();
+        id.trim_matches('/').contains('/')
+            || ["apps", "pods", "groups"].iter().any(|key| definition.get(key).is_some())
     });
+    if has_group && releases::are_supported(master).await? {
+        describe(request, flags).await;
+    } else if has_group {
+        print_note("until all masters have 0.4.0, no release is recorded, and --prune deletes first");
+    } else if flags.message.is_some() {
+        print_note("--message is not stored, since apps outside a group have no releases");
+    }
     if flags.yes || !(std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
         return Ok(Vec::new());
     }
@@ -58,6 +54,17 @@ pub(super) async fn prepare(
         send_change(master, Method::POST, "/v1/definitions", Some(dry_run)).await?.body_or_default();
     confirm_dangers(&response.dangers, false)?;
     Ok(response.dangers)
+}
+
+async fn describe(request: &mut DeployRequest, flags: &DeployFlags) {
+    if let Some(file) = flags.files.first() {
+        request.commit = commit_of(file).await;
+    }
+    // CI passes whole commit messages, and a long one must not fail the deployment.
+    request.message = flags.message.as_deref().map(|message| {
+        let kept = message.char_indices().take_while(|(at, next)| at + next.len_utf8() <= MESSAGE_BYTES_MAX);
+        kept.map(|(_, character)| character).collect()
+    });
 }
 
 /// Warns, and asks on a terminal.
