@@ -199,6 +199,13 @@ impl Rollback<'_> {
         // A migration goes back without running. Another command that has ended would run again.
         let would_repeat = !old.spec.is_migration() && state.has_app_finished(app);
         if is_named || !(is_writer || would_repeat) {
+            if spec.is_migration() && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
+            {
+                self.notes.push((
+                    app.clone(),
+                    format!("{app} gets its old definition, but does not run; the data stays as it is"),
+                ));
+            }
             self.add(state, version, old, spec);
             return Ok(());
         }

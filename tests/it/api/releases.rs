@@ -184,8 +184,11 @@ async fn restores_images_files_and_variables_but_neither_data_nor_numbers() {
     shop.change("run --name shop/tool tool:1", &[]).await;
     shop.expect("releases shop", &["9f2c1ab  current", "prices"]).await;
     let (db, index) = (shop.started("db"), shop.cluster.state.index);
-    shop.expect("rollback shop --dry-run", &["Back to release 2", FILE, "/shop/worker: would be deleted"])
-        .await;
+    shop.expect(
+        "rollback shop --dry-run",
+        &["Back to release 2", "but does not run", FILE, "/shop/worker: would be deleted"],
+    )
+    .await;
     assert_eq!(shop.cluster.state.index, index);
 
     shop.change(
