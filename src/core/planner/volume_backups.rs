@@ -43,8 +43,15 @@ pub fn plan_backups(
 
     let added: Vec<BackupSubject> =
         subjects.keys().filter(|it| !backups.records.contains(*it)).cloned().collect();
-    let gone =
-        backups.records.iter().filter(|(it, record)| !subjects.contains_key(it) && record.running.is_none());
+    // Damage belongs to the repository, so it stays known after a recovery, until the new volume has a backup.
+    let awaits_check = |old: &BackupSubject, record: &BackupRecord| {
+        let has_no_backup =
+            |new: &BackupSubject| backups.records.get(new).is_none_or(|it| it.complete.is_none());
+        record.has_found_damage() && subjects.keys().any(|new| new.app() == old.app() && has_no_backup(new))
+    };
+    let gone = backups.records.iter().filter(|(it, record)| {
+        !subjects.contains_key(it) && record.running.is_none() && !awaits_check(it, record)
+    });
     let removed: Vec<BackupSubject> = gone.map(|(subject, _)| subject.clone()).collect();
     let mut changes = Vec::new();
     if !added.is_empty() || !removed.is_empty() {

@@ -103,6 +103,11 @@ impl BackupStatus {
         state.backup_plan(volume)?;
         let record = state.volume_backups.of_volume(&volume.instance);
         let mut status = record.map(|record| Self::of(record, &schedule, now)).unwrap_or_default();
+        if status.latest.is_none() {
+            let earlier =
+                state.volume_backups.with_damage(&volume.app).into_iter().filter_map(|(_, it)| it.latest());
+            status.findings.extend(earlier.flat_map(OpenFinding::all_of).map(|it| it.message()));
+        }
         if status.latest.is_none()
             && let Some(backup) = recovered_backup(state, volume)
         {

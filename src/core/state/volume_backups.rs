@@ -90,6 +90,14 @@ impl VolumeBackups {
         self.writing_policy().is_some_and(|policy| policy.options.verify == Some(true))
     }
 
+    /// The records that know of damage in the repository of `app`. Their volumes may have been replaced.
+    pub fn with_damage(&self, app: &AppId) -> Vec<(&BackupSubject, &BackupRecord)> {
+        let records = self.records.iter().map(|(subject, record)| (subject, &**record));
+        records
+            .filter(|(subject, record)| record.has_found_damage() && subject.app().as_ref() == Some(app))
+            .collect()
+    }
+
     pub fn of_volume(&self, volume: &InstanceId) -> Option<&BackupRecord> {
         self.records.get(&BackupSubject::Volume(volume.clone())).map(|record| &**record)
     }
@@ -113,6 +121,10 @@ impl BackupRecord {
 
     pub fn latest(&self) -> Option<&CompletedBackup> {
         self.complete.as_ref().map(|(_, completed)| completed)
+    }
+
+    pub fn has_found_damage(&self) -> bool {
+        self.latest().is_some_and(|it| it.report.findings.damage.is_some() || it.report.findings.vanished > 0)
     }
 
     pub fn verified_at(&self) -> Option<Timestamp> {

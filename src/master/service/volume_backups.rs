@@ -203,7 +203,13 @@ impl ClusterService {
         let state = self.state_for_recoveries().await?;
         let subjects = match name {
             Some(name) => {
-                find_volumes(&state, name)?.into_iter().map(|it| BackupSubject::Volume(it.instance)).collect()
+                let mut subjects = std::collections::BTreeSet::new();
+                for volume in find_volumes(&state, name)? {
+                    let damaged = state.volume_backups.with_damage(&volume.app);
+                    subjects.extend(damaged.into_iter().map(|(subject, _)| subject.clone()));
+                    subjects.insert(BackupSubject::Volume(volume.instance));
+                }
+                subjects.into_iter().collect()
             }
             None => vec![BackupSubject::Cluster],
         };

@@ -77,7 +77,7 @@ async fn show(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
     } else if overview.left_out.iter().any(|it| !it.is_intended) {
         "put the data that is left out into volumes, or set backup.enabled to false for its apps"
     } else {
-        "resolve any problem above, and run 'platformd volumes backup'"
+        "follow the advice above, or else run 'platformd volumes backup'"
     };
     Err(ExitError::new(exit_code::FAILED, format!("not everything is backed up; {advice}")))
 }
