@@ -50,7 +50,7 @@ orders_of_load() { get 1 /orders | cut -d ' ' -f 2 | grep "^$(head -n 1 "$dir/pl
 # Places orders through both machines from before the command until after it.
 under_load() { # under_load COMMAND...
     local load
-    /usr/bin/python3 "$fixtures/load.py" 198.51.100.{1,2}:8000 >"$dir/placed" 2>"$dir/load.log" &
+    /usr/bin/python3 "$fixtures/load.py" 198.51.100.{1,2}:"${port:-8000}" >"$dir/placed" 2>"$dir/load.log" &
     load=$!
     pids+=("$load")
     wait_for 60 "orders are placed" test -s "$dir/placed"

@@ -71,6 +71,9 @@ quietly platformd login "$(echo https://198.51.100.{1,2,3}:8443 | tr ' ' ,)" --c
 copy_example "$dir/shop"
 cd "$dir/shop"
 git init -q
+# A deployer publishes only ports in the range of service ports.
+port=18000
+export WEB_PORT=$port
 # shellcheck disable=SC2016 # Compose's variables.
 echo 'services: {web: {scale: 2, environment: {GREETING: "hello-${NUMBER}", CACHE_KEY: "key-${NUMBER}"}}}' >compose.override.yaml
 release 1
