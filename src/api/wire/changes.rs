@@ -106,7 +106,14 @@ fn hide_secrets(spec: &RunSpec, fields: &mut [FieldChange]) {
     };
     for field in fields {
         let mut hidden = spec.labels.get(HIDDEN_FIELDS_LABEL).into_iter().flat_map(|paths| paths.split(','));
-        let is_hidden = hidden.any(|path| is_within(&field.path, path) || is_within(path, &field.path));
+        let found = hidden.find(|path| is_within(&field.path, path) || is_within(path, &field.path));
+        let is_hidden = found.is_some();
+        // A whole map is hidden if one of its keys has the secret.
+        if let Some(map) = found
+            && field.path.starts_with(&format!("{map}/"))
+        {
+            field.path.truncate(map.len());
+        }
         let is_variable =
             field.path.strip_prefix("/env/").is_some_and(|name| spec.env_secrets.contains_key(name));
         for value in [&mut field.from, &mut field.to] {
