@@ -18,6 +18,7 @@ wait_for 20 "proxy of the registry" curl -sS "http://$front/v2/"
 mkdir "$dir/docker" "$dir/secrets"
 docker_config "$front" >"$dir/docker/config.json"
 start_master
+# shellcheck disable=SC2119 # Its flags are optional, and this agent needs none.
 start_docker_agent
 
 port=$(free_port)
