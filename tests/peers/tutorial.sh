@@ -40,7 +40,7 @@ follow_on_first_machine() { on 1 env --chdir "$1" HOME="$dir/ann" "${tour[@]}" "
 # A file in the shared home directory carries each token to the next machine.
 create_cluster() {
     # shellcheck disable=SC2016 # The shell on the machine expands it.
-    tutorial | sed -E -e "/$second_part/q" -e 's/--join master$/& >token/' -e 's/ TOKEN / $(cat token) /' \
+    tutorial | sed -E -e "/$second_part/,\$d" -e 's/--join master$/& >token/' -e 's/ TOKEN / $(cat token) /' \
         -e "s/^(m[123])[$] (.*)/$ \1 '\2'/" >"$dir/cluster.md"
     "${tour[@]}" "$dir/cluster.md" || fail "the creation of the cluster differs"
     quietly platformd settings set acme-directory "https://$acme_address/dir"

@@ -63,7 +63,7 @@ tar -C "$root" -c . | docker import - names:1 >/dev/null
 docker network create --subnet 172.30.0.0/24 own >/dev/null
 
 call() { curl -sf -u user:password -H 'Content-Type: application/json' -X "$1" "$api$2" ${3:+-d "$3"} >/dev/null; }
-container() { docker ps -q --filter "label=platformd.app=/$1" | head -n 1 | grep .; }
+container() { docker ps -q --filter "label=platformd.app=/$1" | sed -n 1p | grep .; }
 image='"type": "DOCKER", "docker": {"image": "names:1"}'
 start_web() {
     wait_for 60 "the app is accepted" call PUT /v2/apps/web '{"cmd": "exec httpd -f -h /www", "cpus": 0.1, "mem": 32,

@@ -36,7 +36,7 @@ echo "{version: 0.1, storage: {filesystem: {rootdirectory: $dir/registry}}, http
 background registry docker-registry serve "$dir/registry.yml"
 
 # As before version 28, the engine of machine 4 accepts packets that a neighbour routes to a container.
-dockerd --help | grep -q allow-direct-routing && routing=(--allow-direct-routing) || routing=()
+dockerd --help | grep allow-direct-routing >/dev/null && routing=(--allow-direct-routing) || routing=()
 for number in 4 5; do
     on "$number" dockerd --storage-driver vfs --insecure-registry "$hub:5000" "${routing[@]}" >"$dir/dockerd-$number.out" 2>&1 &
     wait_for 90 "Docker answers on machine $number" on "$number" docker version

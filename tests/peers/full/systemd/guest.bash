@@ -142,7 +142,7 @@ check "the other tasks are unchanged" is_unchanged
 check "the restarted agent upgrades the app" deploy_web third
 check "no request failed" no_request_failed
 echo "$(wc -l <answered) requests were answered"
-pid=$(web_pids | head -n 1)
+pid=$(web_pids | sed -n 1p)
 check "half a CPU has weight 50, and a task cannot swap" is "$(limits_of "$pid" cpu.weight memory.swap.max)" '50 0'
 check "the unit does not limit the number of processes" is "$(property TasksMax)" infinity
 check "tasks may raise their limit of open files" grep -Eq 'open files +65536 +524288' "/proc/$pid/limits"
