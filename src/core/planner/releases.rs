@@ -201,10 +201,12 @@ impl Rollback<'_> {
         if is_named || !(is_writer || would_repeat) {
             if spec.is_migration() && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
             {
-                self.notes.push((
-                    app.clone(),
-                    format!("{app} gets its old definition, but does not run; the data stays as it is"),
-                ));
+                let effect = if state.apps.get(app).is_some_and(|row| row.has_unmigrated_data) {
+                    "and runs, since it has not succeeded on the restored data"
+                } else {
+                    "but does not run; the data stays as it is"
+                };
+                self.notes.push((app.clone(), format!("{app} gets its old definition, {effect}")));
             }
             self.add(state, version, old, spec);
             return Ok(());

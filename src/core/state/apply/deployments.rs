@@ -265,6 +265,7 @@ fn record_change(
             unsuccessful: Vec::new(),
             autoscaling: None,
             has_failed_run: false,
+            has_unmigrated_data: false,
         });
         row.version = version;
         row.deployment = Some(start.id.clone());

@@ -65,10 +65,12 @@ pub(super) fn insert_pending(
     state.instances.insert(id.clone(), row);
 }
 
-/// Whether a rollback restores an app that must end. That version has done its work, such as a migration, before.
+/// Whether a rollback restores an app that must end. That version has done its work, such as a migration, before, unless
+/// the data was replaced since.
 fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
     state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required))
         && state.app_deployments(app).any(|deployment| deployment.is_rollback)
+        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
 }
 
 /// Sets the goal of instances and stops their tasks. With `is_final`, an instance that drains before it stops cannot

@@ -188,6 +188,11 @@ fn hold_apps(state: &mut ClusterState, owner: &AppId) {
     let apps: Vec<AppId> = state.apps_to_restart(owner).iter().map(|it| it.app.clone()).collect();
     for app in apps {
         end_backoff(state, &app);
+        if state.current(&app).is_some_and(AppVersion::is_migration)
+            && let Some(row) = state.apps.get_mut(&app)
+        {
+            row.has_unmigrated_data = true;
+        }
         state.recoveries.held_apps.insert(app, owner.clone());
     }
     end_backoff(state, owner);

@@ -1,0 +1,51 @@
+//! A rollback takes a migration for done only if it has succeeded on the present data.
+
+use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd::state::{Recovery, RecoveryChange};
+
+use super::*;
+
+impl Shop {
+    /// Returns when the migration may start on the restored data.
+    fn restore(&mut self) {
+        let cluster = &mut self.cluster;
+        let volume = cluster.state.persistent_volumes(None).remove(0);
+        let imported = cluster.new_id(&volume.app);
+        crate::volume_jobs::report(cluster, "a1", &[&volume.instance, &imported]);
+        let row = Recovery::new(&cluster.state, volume.app, volume.agent, imported, Some(volume.instance));
+        cluster.record(vec![RecoveryChange::Start(Box::new(row)).into()]);
+        while !cluster.state.recoveries.running.is_empty() {
+            let row = cluster.state.recoveries.running.values().next().unwrap();
+            let step = next_step(&cluster.state, row, cluster.now());
+            let RecoveryStep::Record(change) = step else { panic!("{step:?}") };
+            cluster.record(vec![change.into()]);
+            cluster.settle();
+        }
+        assert!(cluster.state.recoveries.held_apps.contains(&id("migrate")));
+        self.release_until("migrate");
+    }
+
+    fn release_until(&mut self, service: &str) {
+        let cluster = &mut self.cluster;
+        while cluster.state.recoveries.held_apps.contains(&id(service)) {
+            cluster.settle();
+            let changes: Vec<Command> = plan_starts(&cluster.state).into_iter().map(Into::into).collect();
+            assert!(!changes.is_empty());
+            cluster.record(changes);
+        }
+    }
+}
+
+#[tokio::test]
+async fn rollback_just_after_a_restore_runs_the_migration() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    shop.restore();
+    shop.expect("rollback shop -d", &["gets its old definition, and runs"]).await;
+    shop.release_until("web");
+    shop.settle(None);
+    assert_eq!((shop.spec("migrate").image(), shop.started("migrate").len()), (Some("web:1"), 1));
+
+    shop.change("rollback shop --to 2", &["does not run"]).await;
+    assert_eq!(shop.started("migrate"), []);
+}
