@@ -12,7 +12,7 @@ use crate::state::{ClusterState, Release, ReleaseOutcome, StartDeployment};
 const APPS_MAX: usize = 1_000;
 
 /// What to record for `project` if `start` changes more than numbers: its release, and before the first one what ran
-/// until then. `named` are the apps of the request, and `about` has the author's part.
+/// until then, if that worked. `named` are the apps of the request, and `about` has the author's part.
 pub fn new_releases(
     state: &ClusterState,
     project: &AppId,
@@ -54,8 +54,12 @@ pub fn new_releases(
     }
     let worked: BTreeMap<AppId, SpecVersion> =
         members.iter().map(|row| (row.id.clone(), row.last_good.unwrap_or(row.version))).collect();
+    // An app also lacks a good version if another one has held up its first deployment.
+    let works =
+        |app: &AppId| state.app_instances(app).any(|row| state.serves(row) && !state.is_outdated(row));
+    let have_all_worked = || members.iter().all(|row| row.last_good.is_some() || works(&row.id));
     match worked.values().max() {
-        Some(latest) if previous.is_none() => {
+        Some(latest) if previous.is_none() && have_all_worked() => {
             vec![Release { at: latest.0, apps: worked, ..Release::default() }, release]
         }
         _ => vec![release],
