@@ -65,11 +65,17 @@ pub(crate) async fn run(flags: RollbackFlags) -> Result<(), ExitError> {
     }
 }
 
-async fn post(master: &MasterClient, resource: &str, body: Json) -> Result<DeployResponse, ExitError> {
+/// `invalid_code` is the exit code if the old definition is no longer valid.
+async fn post(
+    master: &MasterClient,
+    resource: &str,
+    body: Json,
+    invalid_code: u8,
+) -> Result<DeployResponse, ExitError> {
     let path = format!("/v1/{resource}/rollback?force=true");
     let response = send_change(master, Method::POST, &path, Some(body)).await?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
-        return Err(ExitError::new(exit_code::FAILED, error_message(&response.body)));
+        return Err(ExitError::new(invalid_code, error_message(&response.body)));
     }
     response.into_result(master)
 }
@@ -105,7 +111,7 @@ async fn roll_back_project(
     let (include, message, resource) =
         (flags.include.clone(), flags.message.clone(), format!("projects{id}"));
     let request = RollbackRequest { to, include, secrets, message, dry_run: true };
-    let planned = review(post(master, &resource, Json::of(&request)).await?, flags)?;
+    let planned = review(post(master, &resource, Json::of(&request), exit_code::FAILED).await?, flags)?;
     if flags.dry_run {
         return Ok(());
     }
@@ -117,7 +123,7 @@ async fn roll_back_project(
     }
     // Another release may have begun since the dry run.
     let request = RollbackRequest { to: planned.restores, dry_run: false, ..request };
-    let response = post(master, &resource, Json::of(&request)).await?;
+    let response = post(master, &resource, Json::of(&request), exit_code::FAILED).await?;
     response.releases.iter().try_for_each(releases::announce)?;
     follow(master, &started_changes(response, ChangeKind::Definition), &flags.follow).await
 }
@@ -149,12 +155,16 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
     let changes = if releases::are_supported(master).await? {
         let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
         let resource = format!("apps{id}");
-        review(post(master, &resource, request(true)).await?, flags)?;
+        // As in 0.3.0.
+        let invalid_code = if app.is_pod() { exit_code::USAGE } else { exit_code::FAILED };
+        review(post(master, &resource, request(true), invalid_code).await?, flags)?;
         if flags.dry_run {
             return Ok(());
         }
-        let response =
-            DeployResponse { apps: vec![id.clone()], ..post(master, &resource, request(false)).await? };
+        let response = DeployResponse {
+            apps: vec![id.clone()],
+            ..post(master, &resource, request(false), invalid_code).await?
+        };
         started_changes(response, ChangeKind::Definition)
     } else if flags.dry_run {
         return Err(needs_upgrade(master, "rollback --dry-run"));
