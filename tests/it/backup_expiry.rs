@@ -126,3 +126,13 @@ fn tells_vanished_backups_from_expired_ones() {
     repository.listed.clear();
     assert_eq!(repository.pass_nights(1, LARGE), 6);
 }
+
+#[test]
+fn first_backup_after_a_recovery_misses_earlier_ones_and_has_not_shrunk() {
+    let mut repository = Repository::new("7d");
+    repository.pass_nights(3, LARGE);
+    repository.listed.remove(1);
+    (repository.job.volume, repository.job.context.is_recovered) = (InstanceId::new("recovered"), true);
+    assert_eq!(repository.pass_nights(1, 1), 1);
+    assert_eq!(repository.listed.last().unwrap().tags.shrunk_after, None);
+}

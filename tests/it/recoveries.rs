@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use platformd::api_types::recoveries::RecoveryRequest;
+use platformd::api_types::volume_backups::BackupOverview;
 use platformd::domain::{
     AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, VolumeAction, VolumeContent, VolumeStatus,
 };
 use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd::planner::volume_backups::backup_context;
 use platformd::scheduler::awaited_volume_notes;
 use platformd::service::{BackupSeries, earlier_recovery, plan_recovery};
 use platformd::state::{
-    ClusterState, Command, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, codec,
+    BackupSubject, ClusterState, Command, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, codec,
 };
 use platformd::testkit::{AppBuilder, TestCluster, an_app};
 
-use crate::volume_jobs::{both_kinds, hosts, member, report, resident, running};
+use crate::volume_jobs::{backed_up, both_kinds, hosts, member, pass_hours, report, resident, running};
 
 fn backup(cluster: &TestCluster, id: &str, volume: &InstanceId) -> Backup {
     Backup { id: id.repeat(8), at: cluster.now(), volume: volume.clone(), bytes: 1, tags: Default::default() }
@@ -279,4 +281,30 @@ fn lost_volume_that_is_back_comes_before_its_backups() {
     assert!(plan_recovery(&cluster.state, &request).unwrap_err().to_string().contains("is back on"));
     request.backup = Some("latest".into());
     assert!(plan_recovery(&cluster.state, &request).is_ok());
+}
+
+#[test]
+fn recovered_volume_inherits_what_is_known_about_the_repository() {
+    for apps in both_kinds() {
+        let (mut cluster, volume) = backed_up(&apps);
+        let old = BackupSubject::Volume(volume.instance.clone());
+        let (_, last) =
+            cluster.state.volume_backups.records.get_mut(&old).unwrap().complete.as_mut().unwrap();
+        (last.report.findings.vanished, last.report.kept) = (1, vec![last.backup.at]);
+        let last = last.clone();
+        cluster.mark_unreachable("a1");
+        let row = start(&mut cluster, &volume);
+        report(&mut cluster, "a2", &[&row.volume]);
+        drive(&mut cluster);
+        assert_eq!(pass_hours(&mut cluster, 1, None), 0);
+
+        let new = BackupSubject::Volume(row.volume);
+        let context = backup_context(&cluster.state, &new, cluster.now());
+        assert_eq!((context.previous, context.is_recovered), (Some(last), true));
+        let overview = serde_json::to_string(&BackupOverview::of(&cluster.state, cluster.now())).unwrap();
+        assert!(overview.contains("has lost 1 of the backups"), "{overview}");
+        assert!(!cluster.state.volume_backups.records.contains(&old));
+        pass_hours(&mut cluster, 26, None);
+        assert!(!backup_context(&cluster.state, &new, cluster.now()).is_recovered);
+    }
 }

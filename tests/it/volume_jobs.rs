@@ -243,7 +243,7 @@ fn change_backups(cluster: &mut TestCluster, change: BackupChange) {
 }
 
 /// Lets hours pass, and ends each backup of a volume with `failure`. Returns how many have started.
-fn pass_hours(cluster: &mut TestCluster, hours: u32, failure: Option<&VolumeFailure>) -> usize {
+pub(crate) fn pass_hours(cluster: &mut TestCluster, hours: u32, failure: Option<&VolumeFailure>) -> usize {
     let mut started = 0;
     for _ in 0..hours {
         cluster.advance_time(HOUR);
@@ -276,7 +276,7 @@ fn pass_hours(cluster: &mut TestCluster, hours: u32, failure: Option<&VolumeFail
 }
 
 /// Returns just after the first nightly backup.
-fn backed_up(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) {
+pub(crate) fn backed_up(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) {
     let (mut cluster, volume) = running(apps);
     change_backups(
         &mut cluster,
@@ -441,19 +441,4 @@ fn instance_returns_to_the_volume_of_its_image_but_does_not_wait_for_it() {
     cluster.record(vec![Command::DrainAgent { agent: volume.agent, deadline: None }]);
     cluster.settle();
     assert_eq!(hosts(&cluster), ["a1", "a2"]);
-}
-
-#[test]
-fn damage_stays_known_until_the_recovered_volume_has_a_backup() {
-    let (mut cluster, volume) = backed_up(&[resident()]);
-    let replaced = BackupSubject::Volume(cluster.new_id(&volume.app));
-    let records = &mut cluster.state.volume_backups.records;
-    let mut record = (*records.remove(&BackupSubject::Volume(volume.instance)).unwrap()).clone();
-    record.complete.as_mut().unwrap().1.report.findings.vanished = 1;
-    records.insert(replaced.clone(), record);
-    assert_eq!(pass_hours(&mut cluster, 1, None), 0);
-    let overview = serde_json::to_string(&BackupOverview::of(&cluster.state, cluster.now())).unwrap();
-    assert!(overview.contains("has lost 1 of the backups"), "{overview}");
-    pass_hours(&mut cluster, 26, None);
-    assert!(!cluster.state.volume_backups.records.contains(&replaced));
 }

@@ -378,8 +378,11 @@ pub struct BackupContext {
     pub cluster: Option<String>,
     /// Backups from before this time count as those of this cluster.
     pub adopted_at: Option<Timestamp>,
-    /// It has another volume after a move.
+    /// It has another volume after a move or a recovery.
     pub previous: Option<CompletedBackup>,
+    /// Whether `previous` is of data that a recovery has replaced, so that its size says nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovered: bool,
     /// Whether to read the new backup back.
     pub verify: bool,
     /// The part to check, below [`SAMPLES`].

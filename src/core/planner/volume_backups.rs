@@ -43,15 +43,12 @@ pub fn plan_backups(
 
     let added: Vec<BackupSubject> =
         subjects.keys().filter(|it| !backups.records.contains(*it)).cloned().collect();
-    // Damage belongs to the repository, so it stays known after a recovery, until the new volume has a backup.
-    let awaits_check = |old: &BackupSubject, record: &BackupRecord| {
-        let has_no_backup =
-            |new: &BackupSubject| backups.records.get(new).is_none_or(|it| it.complete.is_none());
-        record.has_found_damage() && subjects.keys().any(|new| new.app() == old.app() && has_no_backup(new))
-    };
-    let gone = backups.records.iter().filter(|(it, record)| {
-        !subjects.contains_key(it) && record.running.is_none() && !awaits_check(it, record)
-    });
+    // The volume that a recovery brings inherits the report of a lost one.
+    let is_lost = |it: &BackupSubject| matches!(it, BackupSubject::Volume(volume) if state.recoveries.lost.contains(volume));
+    let gone = backups
+        .records
+        .iter()
+        .filter(|(it, record)| !subjects.contains_key(it) && record.running.is_none() && !is_lost(it));
     let removed: Vec<BackupSubject> = gone.map(|(subject, _)| subject.clone()).collect();
     let mut changes = Vec::new();
     if !added.is_empty() || !removed.is_empty() {
@@ -105,7 +102,8 @@ pub fn backup_context(state: &ClusterState, subject: &BackupSubject, now: Timest
     BackupContext {
         cluster: state.backup_identity(),
         adopted_at: adoption.filter(|(epoch, _)| *epoch == state.epoch).map(|(_, at)| at),
-        previous: record.and_then(|it| it.latest()).cloned(),
+        previous: record.and_then(|it| it.last_report()).cloned(),
+        is_recovered: record.is_some_and(|it| it.inherited.is_some()),
         verify: backups.is_verifying() && verified_at.is_none_or(|at| now.since(at) >= VERIFY_INTERVAL),
         sample: checked_at.since(Timestamp::default()).as_secs() / MAINTENANCE_INTERVAL.as_secs() % SAMPLES,
         apps: apps.into_iter().take(NAMED_APPS_MAX).collect(),

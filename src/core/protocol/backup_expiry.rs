@@ -50,7 +50,9 @@ impl BackupJob {
 
     /// [`crate::domain::BackupTags::shrunk_after`] for a new backup of this size.
     pub fn shrunk_after(&self, earlier: &[Backup], bytes: u64) -> Option<Timestamp> {
-        let last = earlier.iter().rfind(|it| self.continues(it))?;
+        let has_same_data =
+            |it: &&Backup| it.volume == self.volume || (self.continues(it) && !self.context.is_recovered);
+        let last = earlier.iter().rfind(has_same_data)?;
         if last.bytes >= SHRINK_BYTES_MIN && bytes < last.bytes / SHRINK_FACTOR {
             return Some(last.at);
         }

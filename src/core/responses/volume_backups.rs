@@ -25,7 +25,7 @@ impl BackupInfo {
 
     /// With what only the state knows about it.
     pub fn listed(state: &ClusterState, backup: &Backup) -> Self {
-        let mut latest = state.volume_backups.records.values().filter_map(|record| record.latest());
+        let mut latest = state.volume_backups.records.values().filter_map(|record| record.last_report());
         Self {
             is_of_lost_volume: state.is_of_lost_volume(backup),
             is_damaged: latest.any(|it| it.report.findings.damaged.contains(&backup.id)),
@@ -103,11 +103,6 @@ impl BackupStatus {
         state.backup_plan(volume)?;
         let record = state.volume_backups.of_volume(&volume.instance);
         let mut status = record.map(|record| Self::of(record, &schedule, now)).unwrap_or_default();
-        if status.latest.is_none() {
-            let earlier =
-                state.volume_backups.with_damage(&volume.app).into_iter().filter_map(|(_, it)| it.latest());
-            status.findings.extend(earlier.flat_map(OpenFinding::all_of).map(|it| it.message()));
-        }
         if status.latest.is_none()
             && let Some(backup) = recovered_backup(state, volume)
         {
@@ -134,7 +129,12 @@ impl BackupStatus {
             warning: complete.and_then(|it| it.warning.clone()),
             verified_at: record.verified_at().map(|at| at.to_string()),
             copy_failure: complete.and_then(|it| it.report.copy_failure.clone()),
-            findings: complete.into_iter().flat_map(OpenFinding::all_of).map(|it| it.message()).collect(),
+            findings: record
+                .last_report()
+                .into_iter()
+                .flat_map(OpenFinding::all_of)
+                .map(|it| it.message())
+                .collect(),
         }
     }
 }

@@ -49,6 +49,9 @@ pub struct BackupRecord {
     pub failures: u32,
     /// Only a leader of 0.3.0 reads it.
     pub exceeded_pauses: u32,
+    /// From a recovery until the first backup: the latest one of the replaced volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<CompletedBackup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,12 +93,15 @@ impl VolumeBackups {
         self.writing_policy().is_some_and(|policy| policy.options.verify == Some(true))
     }
 
-    /// The records that know of damage in the repository of `app`. Their volumes may have been replaced.
-    pub fn with_damage(&self, app: &AppId) -> Vec<(&BackupSubject, &BackupRecord)> {
-        let records = self.records.iter().map(|(subject, record)| (subject, &**record));
-        records
-            .filter(|(subject, record)| record.has_found_damage() && subject.app().as_ref() == Some(app))
-            .collect()
+    /// Hands what is known about the repository to the volume that a recovery has put in the place of `old`.
+    pub(super) fn inherit(&mut self, old: &InstanceId, new: &InstanceId, now: Timestamp) {
+        let Some(mut inherited) = self.of_volume(old).and_then(BackupRecord::last_report).cloned() else {
+            return;
+        };
+        // These are about the replaced data.
+        (inherited.report.verified_at, inherited.report.findings.shrunk_from) = (None, None);
+        let record = BackupRecord { since: now, inherited: Some(inherited), ..BackupRecord::default() };
+        self.records.insert(BackupSubject::Volume(new.clone()), record);
     }
 
     pub fn of_volume(&self, volume: &InstanceId) -> Option<&BackupRecord> {
@@ -123,8 +129,9 @@ impl BackupRecord {
         self.complete.as_ref().map(|(_, completed)| completed)
     }
 
-    pub fn has_found_damage(&self) -> bool {
-        self.latest().is_some_and(|it| it.report.findings.damage.is_some() || it.report.findings.vanished > 0)
+    /// The backup whose findings apply. It may be of a replaced volume, and then protects nothing of this one.
+    pub fn last_report(&self) -> Option<&CompletedBackup> {
+        self.latest().or(self.inherited.as_ref())
     }
 
     pub fn verified_at(&self) -> Option<Timestamp> {
@@ -146,7 +153,7 @@ impl BackupRecord {
                 self.complete = Some((self.started_at.unwrap_or(self.since), completed.clone()));
                 self.maintained_at =
                     self.started_at.filter(|_| completed.is_maintained).or(self.maintained_at);
-                (self.failures, self.exceeded_pauses) = (0, 0);
+                (self.failures, self.exceeded_pauses, self.inherited) = (0, 0, None);
             }
             Err(failure) => {
                 self.failures = self.failures.saturating_add(1);
@@ -261,7 +268,8 @@ impl ClusterState {
             BackupChange::Accept(backups) => {
                 for (subject, id) in backups {
                     if let Some(record) = self.volume_backups.records.get_mut(subject)
-                        && let Some((_, completed)) = &mut record.complete
+                        && let Some(completed) =
+                            record.complete.as_mut().map(|(_, it)| it).or(record.inherited.as_mut())
                         && completed.backup.id == *id
                     {
                         completed.report.is_accepted = true;

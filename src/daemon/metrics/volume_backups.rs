@@ -24,7 +24,9 @@ pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, clock: Arc<dyn Clock
             .collect();
         oldest.sort();
         for (since, subject, verified_at) in oldest.into_iter().take(VOLUMES_MAX) {
-            if let (BackupSubject::Volume(volume), Some(app)) = (subject, subject.app()) {
+            if let (BackupSubject::Volume(volume), Some(app)) = (subject, subject.app())
+                && !state.recoveries.lost.contains(volume)
+            {
                 let labels = [app.as_str(), volume.short()];
                 samples.set(&metrics::VOLUME_BACKUP_AGE, &labels, now.since(since).as_secs_f64());
                 if state.volume_backups.is_verifying() {

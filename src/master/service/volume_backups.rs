@@ -205,11 +205,10 @@ impl ClusterService {
             Some(name) => {
                 let mut subjects = std::collections::BTreeSet::new();
                 for volume in find_volumes(&state, name)? {
-                    let damaged = state.volume_backups.with_damage(&volume.app);
-                    subjects.extend(damaged.into_iter().map(|(subject, _)| subject.clone()));
-                    subjects.insert(BackupSubject::Volume(volume.instance));
+                    subjects.extend(state.lost_volumes(&volume.app).map(|lost| lost.volume.clone()));
+                    subjects.insert(volume.instance);
                 }
-                subjects.into_iter().collect()
+                subjects.into_iter().map(BackupSubject::Volume).collect()
             }
             None => vec![BackupSubject::Cluster],
         };
@@ -217,7 +216,7 @@ impl ClusterService {
         let (mut backups, mut facts) = (Vec::new(), Vec::new());
         for subject in subjects {
             let Some(record) = state.volume_backups.records.get(&subject) else { continue };
-            let Some(latest) = record.latest().filter(|it| it.report.open_findings().is_some()) else {
+            let Some(latest) = record.last_report().filter(|it| it.report.open_findings().is_some()) else {
                 continue;
             };
             if record.running.is_some() {

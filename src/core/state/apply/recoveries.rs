@@ -116,6 +116,12 @@ fn switch(state: &mut ClusterState, row: Recovery, record: &mut Recorder) {
     let lost = state.lost_volumes(&row.owner).map(|it| it.volume.clone());
     let lost: Vec<InstanceId> =
         lost.filter(|it| row.only.is_empty() && (!is_app || row.lost.as_ref() == Some(it))).collect();
+    let mut earlier = lost.iter().chain(&row.replaced);
+    if let Some(old) =
+        earlier.find(|it| state.volume_backups.of_volume(it).is_some_and(|it| it.last_report().is_some()))
+    {
+        state.volume_backups.inherit(old, &row.volume, state.now);
+    }
     forget_losses(state, &lost);
     hold_apps(state, &row.owner);
     if row.backup.is_some() {

@@ -63,7 +63,7 @@ fn findings(state: &ClusterState) -> impl Iterator<Item = Problem> {
         |subject: &BackupSubject| subject.app().is_none_or(|app| !state.apps_of_volume(&app).is_empty());
     let records = state.volume_backups.records.iter().filter(move |(subject, _)| is_visible(subject));
     records.flat_map(|(subject, record)| {
-        record.latest().into_iter().flat_map(OpenFinding::all_of).map(move |finding| {
+        record.last_report().into_iter().flat_map(OpenFinding::all_of).map(move |finding| {
             let subject = match subject.app() {
                 Some(app) => Subject::App(app.to_string()),
                 None => Subject::Cluster("backup-to".to_owned()),
