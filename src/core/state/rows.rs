@@ -178,7 +178,7 @@ pub struct AppRow {
     /// The latest run of an app with `maxAttempts` has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
-    /// A migration whose data was restored or lost since its last success (`ChangeRecoveries`, `RecordStatuses`).
+    /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmigrated_data: bool,
 }

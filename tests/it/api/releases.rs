@@ -404,13 +404,15 @@ async fn takes_no_secret_from_a_deployment_that_came_between() {
 #[tokio::test]
 async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
     let mut shop = Shop::at(Level::LATEST);
-    for (name, port) in [("/a", 10001), ("/a", 10002), ("/b", 10001)] {
+    shop.expect("kv put mode fast", &["exit 0"]).await;
+    for value in [json!({"kv": "mode"}), json!("slow")] {
         let container = json!({
             "name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": "serve"}},
-            "endpoints": [{"name": "http", "hostPort": 0, "servicePort": port}],
+            "environment": {"MODE": value},
         });
-        shop.write("pod.json", &json!({"id": name, "containers": [container]}).to_string());
+        shop.write("pod.json", &json!({"id": "/a", "containers": [container]}).to_string());
         shop.change("deploy pod.json", &[]).await;
     }
-    shop.expect("rollback a -d", &["10001", "exit 2"]).await;
+    shop.expect("kv delete mode", &["exit 0"]).await;
+    shop.expect("rollback a -d", &["mode", "exit 2"]).await;
 }
