@@ -65,6 +65,7 @@ pub mod run_spec;
 pub mod schedule;
 pub mod secret;
 pub mod service_name;
+mod service_resources;
 pub mod setting;
 mod sorting;
 mod sparse_spec;

@@ -191,6 +191,10 @@ pub(super) fn launch_container(
         }),
         has_console: spec.has_console,
     };
+    if spec.is_compose_service() || spec.has_placeholder_cpus() {
+        // 0 is the engine's default, which is not 1024 on cgroup v2. A later parameter wins.
+        launch.parameters.insert(0, ("cpu-shares".to_owned(), "0".to_owned()));
+    }
     images::pin(&mut launch, docker, pinned);
     Some(launch)
 }
