@@ -204,8 +204,14 @@ impl Measured {
 
     fn autoscaled(cpu_percent: Option<u32>, requests_per_second: Option<u32>) -> Self {
         let mut it = Self::new();
-        let policy =
-            AutoscalePolicy { min: 2, max: 8, cpu_percent, requests_per_second, cooldown_seconds: 60 };
+        let policy = AutoscalePolicy {
+            min: 2,
+            max: 8,
+            cpu_percent,
+            requests_per_second,
+            cooldown_seconds: 60,
+            ignores_placeholder: false,
+        };
         it.cluster.record(vec![Command::SetAutoscaling { app: id(), policy: Some(policy) }]);
         it
     }

@@ -158,12 +158,13 @@ impl Extras {
             );
         }
         for (path, app, policy) in &self.policies {
-            if let Err(error) = context.service.check_autoscaling(caller, state, app, *policy, &planned) {
+            let stored = state.apps.get(app).and_then(|row| row.autoscaling);
+            let policy = policy.replacing(stored, state.level());
+            if let Err(error) = context.service.check_autoscaling(caller, state, app, policy, &planned) {
                 violations.push(Violation::new(path, error.to_string()));
                 continue;
             }
-            let before =
-                state.apps.get(app).and_then(|row| row.autoscaling).map(|it| json!(Policy::from(it)));
+            let before = stored.map(|it| json!(Policy::from(it)));
             let spec = planned.app(state, app).filter(|_| before.is_none());
             let warning = spec.and_then(|spec| spec.data()?.scaling_warning(spec.instances, policy.max));
             warnings.extend(warning.map(|message| Warning { path: path.clone(), message }));
@@ -171,8 +172,8 @@ impl Extras {
                 ExtraKind::Autoscaling,
                 app.as_str(),
                 before,
-                json!(Policy::from(*policy)),
-                DeploymentExtra::Autoscaling { app: app.clone(), policy: *policy },
+                json!(Policy::from(policy)),
+                DeploymentExtra::Autoscaling { app: app.clone(), policy },
             );
         }
         if violations.is_empty() { Ok(extras) } else { Err(violations) }

@@ -27,7 +27,7 @@ pub struct AutoscaleFlags {
     /// Greatest number of instances
     #[arg(long, value_name = "COUNT", requires = "app", requires = "target")]
     max: Option<u32>,
-    /// Target of the average CPU usage, in percent of the app's cpus
+    /// Target of the average CPU usage, in percent of the app's cpus, or else of its limit or of one core
     #[arg(long, value_name = "PERCENT", group = "target")]
     cpu: Option<u32>,
     /// Target of the requests per second and instance; needs a port in HTTP mode

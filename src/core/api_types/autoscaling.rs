@@ -48,20 +48,20 @@ impl From<PolicyRequest> for AutoscalePolicy {
     fn from(request: PolicyRequest) -> Self {
         let PolicyRequest { min, max, cpu_percent, requests_per_second, cooldown_seconds } = request;
         let cooldown_seconds = cooldown_seconds.unwrap_or(COOLDOWN_SECONDS);
-        Self { min, max, cpu_percent, requests_per_second, cooldown_seconds }
+        Self { min, max, cpu_percent, requests_per_second, cooldown_seconds, ignores_placeholder: false }
     }
 }
 
 impl From<Policy> for AutoscalePolicy {
     fn from(policy: Policy) -> Self {
         let Policy { min, max, cpu_percent, requests_per_second, cooldown_seconds } = policy;
-        Self { min, max, cpu_percent, requests_per_second, cooldown_seconds }
+        Self { min, max, cpu_percent, requests_per_second, cooldown_seconds, ignores_placeholder: false }
     }
 }
 
 impl From<AutoscalePolicy> for Policy {
     fn from(policy: AutoscalePolicy) -> Self {
-        let AutoscalePolicy { min, max, cpu_percent, requests_per_second, cooldown_seconds } = policy;
+        let AutoscalePolicy { min, max, cpu_percent, requests_per_second, cooldown_seconds, .. } = policy;
         Self { min, max, cpu_percent, requests_per_second, cooldown_seconds }
     }
 }

@@ -19,7 +19,7 @@ const REQUESTS_PER_SECOND_MAX: u32 = 1_000_000;
 pub struct AutoscalePolicy {
     pub min: u32,
     pub max: u32,
-    /// Target of the average CPU usage, relative to `cpus`.
+    /// Target of the average CPU usage, relative to [`Self::full_cpus`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<u32>,
     /// Target per instance.
@@ -27,9 +27,30 @@ pub struct AutoscalePolicy {
     pub requests_per_second: Option<u32>,
     /// For how long fewer instances must have been enough before any stop.
     pub cooldown_seconds: u32,
+    /// False for a policy of an earlier release, whose target refers to `cpus` even if that is a placeholder.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_placeholder: bool,
 }
 
 impl AutoscalePolicy {
+    /// The policy to store. A target that stays keeps its meaning.
+    #[must_use]
+    pub fn replacing(self, stored: Option<Self>, level: Level) -> Self {
+        let ignores_placeholder = match stored {
+            Some(stored) if stored.cpu_percent == self.cpu_percent => stored.ignores_placeholder,
+            _ => level >= Level::V0_4,
+        };
+        Self { ignores_placeholder, ..self }
+    }
+
+    /// The usage of one instance that counts as 100 %.
+    pub fn full_cpus(&self, spec: &RunSpec) -> Scalar {
+        if self.ignores_placeholder && spec.has_placeholder_cpus() {
+            return spec.cpu_limit().unwrap_or(Scalar::from_thousandths(1000));
+        }
+        spec.cpus
+    }
+
     pub fn cooldown(&self) -> Duration {
         Duration::from_secs(self.cooldown_seconds.into())
     }

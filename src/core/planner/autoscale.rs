@@ -85,7 +85,7 @@ fn demand(
     load: &Load,
     now: Timestamp,
 ) -> Demand {
-    let cpus = spec.cpus;
+    let cpus = policy.full_cpus(spec);
     let can_serve = state.can_serve(app);
     // Instances that are not ready often use much CPU to start.
     let (serving, others): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state

@@ -20,6 +20,8 @@ impl ClusterService {
     ) -> Result<(), ServiceError> {
         caller.note_object(app.as_str());
         let state = self.store.consistent_snapshot().await?;
+        let stored = state.apps.get(app).and_then(|row| row.autoscaling);
+        let policy = policy.map(|policy| policy.replacing(stored, state.level()));
         if !needs_change(caller, &state, app, policy, &Planned::default())? {
             return Ok(());
         }

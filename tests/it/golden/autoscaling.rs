@@ -15,6 +15,7 @@ fn reads_log_entry_and_events_of_autoscaler() {
         cpu_percent: Some(70),
         requests_per_second: Some(100),
         cooldown_seconds: 300,
+        ignores_placeholder: false,
     });
     let causes = [
         ScaleCause::Cpu { percent: 90, target: 70 },

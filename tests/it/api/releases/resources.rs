@@ -1,0 +1,42 @@
+//! No figure or decision takes the placeholder of a service without resources for real.
+
+use platformd::domain::{Exit, Load, Scalar, TaskStatus};
+use platformd::planner::autoscale;
+
+use super::*;
+
+const SERVICES: &str = "name: shop
+services:
+  web: {image: 'a:1', restart: always}
+  api: {image: 'a:1', restart: always, cpus: 0.5, mem_limit: 128m}
+";
+
+impl Shop {
+    async fn without_reservations(level: Level) -> Self {
+        let mut shop = Self::at(level);
+        shop.write("compose.yaml", SERVICES);
+        shop.change("deploy .", &[]).await;
+        shop
+    }
+
+    fn percent_at_a_tenth_of_a_core(&self, service: &str) -> Option<u32> {
+        let (state, app) = (&self.cluster.state, id(service));
+        let tasks = state.app_instances(&app).filter_map(|row| row.task.as_ref());
+        let load = Load {
+            cpus: tasks.map(|it| (it.id.clone(), Scalar::from_thousandths(100))).collect(),
+            ..Load::default()
+        };
+        autoscale(state, &app, &load, &mut Default::default(), Duration::ZERO)?.0.cpu_percent
+    }
+}
+
+#[tokio::test]
+async fn new_cpu_target_counts_against_the_limit_or_one_core() {
+    let mut shop = Shop::without_reservations(Level::V0_3).await;
+    shop.expect("autoscale shop/web --max 4 --cpu 70", &["exit 0"]).await;
+    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    for (service, target, percent) in [("web", 70, 1000), ("web", 60, 10), ("web", 60, 10), ("api", 70, 20)] {
+        shop.expect(&format!("autoscale shop/{service} --max 5 --cpu {target}"), &["exit 0"]).await;
+        assert_eq!(shop.percent_at_a_tenth_of_a_core(service), Some(percent), "{service} {target}");
+    }
+}
