@@ -409,7 +409,7 @@ fn derives_final_state_and_message_from_exit() {
     let signal = Exit { signal: Some(11), ..Exit::default() };
     check(signal, "Failed", "Command terminated with signal SIGSEGV");
     let memory = Exit { signal: Some(9), out_of_memory: true, ..Exit::default() };
-    check(memory, "Failed", "Command ran out of memory: the limit is 0 MiB");
+    check(memory, "Failed", "Killed by the kernel: the host ran out of memory");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Describes how a task ended.
 
 use crate::driver::Ended;
-use platformd_core::domain::{Exit, TaskLaunch};
+use platformd_core::domain::{Exit, Limit, Scalar, TaskLaunch};
 
 pub(crate) const HOST_REBOOTED: &str = "the host was rebooted";
 
@@ -23,15 +23,33 @@ const SIGNALS: [(i32, &str); 10] = [
     (15, "SIGTERM"),
 ];
 
-/// Returns the driver's message, if any. Otherwise describes the exit code or signal.
+/// Names the limit after a kill for memory, or returns the driver's message. Otherwise describes the exit code or signal.
 pub(crate) fn describe(ended: &Ended, launch: &TaskLaunch) -> String {
+    // The message about a pod names its container.
+    if ended.exit.out_of_memory && launch.containers.is_empty() {
+        return format!("Killed by the kernel: {}", describe_memory_limit(launch));
+    }
     if !ended.message.is_empty() {
         return ended.message.clone();
     }
-    if ended.exit.out_of_memory {
-        return format!("Command ran out of memory: the limit is {} MiB", launch.resources.mem);
-    }
     describe_exit(&ended.exit)
+}
+
+fn describe_memory_limit(launch: &TaskLaunch) -> String {
+    let mut parameters = launch.container.iter().flat_map(|container| &container.parameters);
+    if let Some((_, limit)) = parameters.rfind(|(key, _)| key == "memory") {
+        return format!("used more memory than the parameter 'memory' allows ({limit})");
+    }
+    match launch.limits.mem {
+        Some(Limit::Amount(limit)) if limit > Scalar::ZERO => format!(
+            "used more memory than its limit of {limit} MiB; raise 'resourceLimits.mem', or in a Compose file \
+             'mem_limit' or 'deploy.resources.limits.memory'"
+        ),
+        None if launch.resources.mem > Scalar::ZERO => {
+            format!("used more memory than the app's 'mem' allows ({} MiB)", launch.resources.mem)
+        }
+        _ => "the host ran out of memory".to_owned(),
+    }
 }
 
 pub(crate) fn describe_exit(exit: &Exit) -> String {

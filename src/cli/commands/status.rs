@@ -158,11 +158,11 @@ async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Re
 
 /// The problems of an app that its instances do not show.
 async fn problem_footer(master: &MasterClient, app: &AppId) -> String {
-    use ProblemCode::{AppErrors, AppOnOneHost, UpgradeErrors, UpgradeRolledBack};
+    use ProblemCode::{AppErrors, AppOnOneHost, AppOutOfMemory, UpgradeErrors, UpgradeRolledBack};
     let ClusterStatus { mut problems, .. } = get(master, "/v1/status").await.unwrap_or_default();
     problems.retain(|it| {
         it.subject == Some(Subject::App(app.to_string()))
-            && [AppErrors, AppOnOneHost, UpgradeErrors, UpgradeRolledBack].contains(&it.code)
+            && [AppErrors, AppOnOneHost, AppOutOfMemory, UpgradeErrors, UpgradeRolledBack].contains(&it.code)
     });
     let lines: String = problems.iter().map(|it| format!("  {}\n", escape_line(&it.message))).collect();
     if lines.is_empty() { lines } else { format!("\nNeeds attention:\n{lines}") }

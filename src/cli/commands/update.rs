@@ -56,6 +56,14 @@ fn change(definition: &mut Value, flags: &UpdateFlags) -> Result<(), ExitError> 
     change_ports(definition, &flags.port)?;
     flags.hosts.apply(definition)?;
     add_secrets(definition, &flags.secret)?;
+    for (name, amount) in [("cpus", json!(flags.cpus)), ("mem", json!(flags.mem))] {
+        // A limit below the reservation would be refused.
+        if let Some(limit) = definition.pointer_mut(&format!("/resourceLimits/{name}"))
+            && limit.as_f64().zip(amount.as_f64()).is_some_and(|(limit, amount)| limit < amount)
+        {
+            *limit = amount;
+        }
+    }
     let Some(fields) = definition.as_object_mut() else { return Ok(()) };
     let mut all_env = env.clone();
     if let Some(variables) = fields.entry("env").or_insert_with(|| json!({})).as_object_mut() {

@@ -145,6 +145,8 @@ problem_codes! {
     AppStarting = "app_starting",
     /// A task has failed recently, and was replaced.
     AppRecovering = "app_recovering",
+    /// The kernel has killed a task for lack of memory within the last hour.
+    AppOutOfMemory = "app_out_of_memory",
     /// Many requests to the app fail.
     AppErrors = "app_errors",
     /// Clearly more requests fail than before the app's latest upgrade.

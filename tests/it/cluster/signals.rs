@@ -159,7 +159,11 @@ fn blames_memory_only_for_recent_kill() {
     let scripts = Scripts::start(1);
     let note = "(earlier, the kernel killed 1 of its processes for lack of memory)";
     let cases = [
-        ("now", "exit $?", "Killed by the kernel: used more memory than the app's 'mem' allows".to_owned()),
+        (
+            "now",
+            "exit $?",
+            "Killed by the kernel: used more memory than the app's 'mem' allows (32 MiB)".to_owned(),
+        ),
         (
             "other",
             "echo no database >&2; exit 3",

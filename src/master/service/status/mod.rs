@@ -9,6 +9,7 @@ mod closed_ports;
 mod error_rates;
 mod image_volumes;
 mod masters;
+mod memory_kills;
 mod notices;
 mod removed_agents;
 mod settings;
@@ -133,6 +134,7 @@ fn status(
         app_problem(state, app, &explain(state, app.app, ineligible_agents, now, facts.strategy)?, now)
     }));
     status.problems.extend(notices::rolled_back_upgrades(state, now));
+    status.problems.extend(memory_kills::problems(state, now));
     status.problems.extend(notices::long_data_work(state, now));
     status.problems.extend(notices::failing_jobs(state, now));
     status.problems.extend(notices::agents_failing_starts(state, now));

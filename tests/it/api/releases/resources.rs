@@ -40,3 +40,17 @@ async fn new_cpu_target_counts_against_the_limit_or_one_core() {
         assert_eq!(shop.percent_at_a_tenth_of_a_core(service), Some(percent), "{service} {target}");
     }
 }
+
+#[tokio::test]
+async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
+    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    let task = shop.cluster.state.instances.get(&shop.started("api")[0]).unwrap().task.clone().unwrap();
+    let exit = Some(Exit { out_of_memory: true, ..Exit::default() });
+    let status = TaskStatus { exit, ..TaskStatus::new(TaskState::Failed, shop.cluster.now(), "killed") };
+    shop.cluster
+        .record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, status)] }]);
+    shop.settle(None);
+    shop.expect("status shop/api", &["ran out of memory: killed"]).await;
+    shop.change("update shop/api --mem 512", &[]).await;
+    assert!(!shop.expect("status shop/api", &["512 MiB"]).await.contains("ran out of memory"));
+}
