@@ -19,8 +19,10 @@ use super::agent_client;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
-use platformd_core::api_types::usage::{CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageRow};
-use platformd_core::domain::{AgentInfo, AppId, Resources, TaskId};
+use platformd_core::api_types::usage::{
+    CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageLimits, UsageRow,
+};
+use platformd_core::domain::{AgentInfo, AppId, AppVersion, Resources, Scalar, TaskId};
 use platformd_core::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
 
 /// Maximum number of agents that are queried concurrently. Each takes half a second to respond.
@@ -101,6 +103,14 @@ impl UsageSum {
         self.requested = self.requested.plus(requested);
     }
 
+    fn limits(&self, version: Option<&AppVersion>) -> Option<UsageLimits> {
+        let spec = version.map(|version| &version.spec).filter(|spec| spec.is_compose_service())?;
+        let of_all = |limit: Scalar| {
+            Scalar::from_thousandths(limit.thousandths().saturating_mul(self.tasks as u64)).to_f64()
+        };
+        Some(UsageLimits { cpus: spec.cpu_limit().map(of_all), mem: spec.memory_limit().map(of_all) })
+    }
+
     fn row(&self, name: &str, total: &Resources) -> UsageRow {
         let used = CpusAndMemory { cpus: round(self.cpus), mem: round(self.mem) };
         let totals = CpusAndMemory { cpus: total.cpus.to_f64(), mem: total.mem.to_f64() };
@@ -161,6 +171,8 @@ pub(crate) async fn show(
                 usage.add(task, &row.resources);
                 instances.push(UsageRow {
                     host: Some(agent.hostname.clone()),
+                    limits: usage
+                        .limits(view.versions.get(&(instance.app.clone(), instance.version)).map(|it| &**it)),
                     ..usage.row(&task.id, &row.resources)
                 });
             }
@@ -175,6 +187,7 @@ pub(crate) async fn show(
     }
     let apps = apps.iter().map(|(id, sum)| UsageRow {
         traffic: traffic.get(id).map(TrafficSum::rates),
+        limits: sum.limits(view.current(id)),
         ..sum.row(id.as_str(), &sum.requested)
     });
     let body = Usage {

@@ -33,6 +33,9 @@ pub(crate) struct App {
     pub(crate) instances: usize,
     pub(crate) cpus: f64,
     pub(crate) mem: f64,
+    /// Each is a number or `unlimited`.
+    pub(crate) resource_limits: BTreeMap<String, serde_json::Value>,
+    pub(crate) labels: BTreeMap<String, IgnoredAny>,
     cmd: Option<String>,
     args: Option<Vec<String>>,
     env: BTreeMap<String, EnvValue>,

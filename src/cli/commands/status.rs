@@ -1,9 +1,12 @@
 //! `platformd status`: the cluster on one screen, or one app, group, agent or deployment.
 
+mod resources;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::resources::Measured;
 use super::brake;
 use super::deploy::needs_upgrade;
 use super::images::{Images, describe_pull};
@@ -226,7 +229,9 @@ async fn cluster(
             Some(_) => get(master, "/v1/apps").await.unwrap_or_default(),
             None => AppSummaries::default(),
         };
-        print(&format_cluster(&members, status.as_ref(), &describe_projects(&summaries.apps)))?;
+        let projects = describe_projects(&summaries.apps);
+        let measured = if projects.is_empty() { None } else { Some(Measured::latest(master, None).await) };
+        print(&format_cluster(&members, status.as_ref(), &projects, measured))?;
         if cluster.is_some() {
             print(&super::hosts::host_footer(master, None).await)?;
         }
@@ -238,7 +243,12 @@ async fn cluster(
 }
 
 /// `status` is `None` if the master has no state.
-fn format_cluster(members: &[Member], status: Option<&ClusterStatus>, projects: &[String]) -> String {
+fn format_cluster(
+    members: &[Member],
+    status: Option<&ClusterStatus>,
+    projects: &[String],
+    measured: Option<Measured>,
+) -> String {
     let unreachable = members.iter().filter(|member| !member.is_reachable);
     let mut problems: Vec<Problem> =
         unreachable.map(|it| Problem::unreachable_master(it.http.clone())).collect();
@@ -249,6 +259,7 @@ fn format_cluster(members: &[Member], status: Option<&ClusterStatus>, projects: 
         members.len()
     )];
     lines.extend(status.into_iter().flat_map(describe_numbers));
+    lines.extend(status.into_iter().flat_map(|status| resources::describe_cluster(status, measured)));
     lines.extend(
         (!projects.is_empty()).then(|| format!("Projects:     {}", projects.join("\n              "))),
     );
@@ -269,14 +280,13 @@ fn format_cluster(members: &[Member], status: Option<&ClusterStatus>, projects: 
     lines.join("\n") + "\n"
 }
 
-fn describe_numbers(status: &ClusterStatus) -> [String; 5] {
-    let ClusterStatus { apps, deployments, instances, used, totals, .. } = status;
+fn describe_numbers(status: &ClusterStatus) -> [String; 3] {
+    let ClusterStatus { apps, deployments, instances, .. } = status;
     let agents = join(status.agents.iter().map(|(status, count)| format!("{count} {status}")), ", ");
     let deployments =
         (*deployments > 0).then(|| format!(", {} running", count_of(deployments, "deployment")));
     let not_listening =
         |count: usize| if count > 0 { format!(", {count} running but not listening") } else { String::new() };
-    let gib = |mem: f64| (mem / 102.4).round() / 10.0;
     [
         format!("Agents:       {}", if agents.is_empty() { "none" } else { &agents }),
         format!(
@@ -291,8 +301,6 @@ fn describe_numbers(status: &ClusterStatus) -> [String; 5] {
             instances.desired,
             not_listening(instances.not_listening)
         ),
-        format!("CPUs:         {} of {} in use", used.cpus, totals.cpus),
-        format!("Memory:       {} of {} GiB in use", gib(used.mem), gib(totals.mem)),
     ]
 }
 
@@ -328,12 +336,21 @@ async fn app(
         versions.push((version, definition));
     }
     let images = Images::get(master, id).await;
-    let text = format_app(&found, &explanation, (&versions, &images), &deployments, now(), format, screen);
+    let measured = Measured::latest(master, Some(id)).await;
+    let text = format_app(
+        (&found, measured),
+        &explanation,
+        (&versions, &images),
+        &deployments,
+        now(),
+        format,
+        screen,
+    );
     print(&(text + &super::autoscale::status_line(master, id).await))
 }
 
 fn format_app(
-    found: &AppWithSummary,
+    (found, measured): (&AppWithSummary, Measured),
     explanation: &Explanation,
     (versions, images): (&[(String, Json)], &Images),
     deployments: &[String],
@@ -346,10 +363,8 @@ fn format_app(
     let mut lines =
         vec![format!("App:          {}", app.id), format!("{title}{}", escape_line(&app.image_or_command()))];
     lines.extend(images.describe_digests(&app.version).iter().map(|it| format!("Digest:       {it}")));
-    lines.extend([
-        format!("Status:       {}", screen.color_status(summary.status.as_str())),
-        format!("Resources:    {} CPUs, {} MiB for each instance", app.cpus, app.mem),
-    ]);
+    lines.push(format!("Status:       {}", screen.color_status(summary.status.as_str())));
+    lines.extend(resources::describe_app(app, measured));
     lines.extend((!app.ports.is_empty()).then(|| format!("Ports:        {}", join(found.ports(), ", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
     let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
@@ -481,7 +496,7 @@ Status:       running
         let now = Timestamp::parse("2026-01-01T01:00:00Z").unwrap();
         let app = AppWithSummary { app: from(json!({"id": "/web"})), summary: from(json!({})) };
         let text = format_app(
-            &app,
+            (&app, Measured::default()),
             &Explanation::default(),
             (&versions, &Images::default()),
             &[],
@@ -539,8 +554,11 @@ Needs attention:
   /web: 3 desired, 2 pending
   is far away
 ";
-        assert_eq!(format_cluster(&members, Some(&from(status)), &[]), expected);
+        assert_eq!(format_cluster(&members, Some(&from(status)), &[], None), expected);
         let members: Vec<Member> = from(json!([master("a:1", false, true)]));
-        assert_eq!(format_cluster(&members, None, &[]), "Masters:      1 of 1 reachable, leader none\n");
+        assert_eq!(
+            format_cluster(&members, None, &[], None),
+            "Masters:      1 of 1 reachable, leader none\n"
+        );
     }
 }

@@ -9,7 +9,7 @@ use crate::apps::{self, parse_name};
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::short_id;
-use crate::output::lists::{OutputFormat, mebibytes_of};
+use crate::output::lists::{OutputFormat, mebibytes, mebibytes_of};
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};
 use crate::output::{now, print, print_bytes};
@@ -49,12 +49,18 @@ const INSTANCE_COLUMNS: &[Column<UsageRow>] = &[
 ];
 
 fn cpus(row: &UsageRow, _: Timestamp) -> String {
-    let [used, total] = [row.used.cpus, row.totals.cpus].map(|cpus| (cpus * 100.0).round() / 100.0);
-    format!("{used}/{total}")
+    let round = |cpus: f64| (cpus * 100.0).round() / 100.0;
+    match row.limits.map_or(Some(row.totals.cpus), |limits| limits.cpus) {
+        Some(total) => format!("{}/{}", round(row.used.cpus), round(total)),
+        None => round(row.used.cpus).to_string(),
+    }
 }
 
 fn memory(row: &UsageRow, _: Timestamp) -> String {
-    mebibytes_of(row.used.mem, row.totals.mem)
+    match row.limits.map_or(Some(row.totals.mem), |limits| limits.mem) {
+        Some(total) => mebibytes_of(row.used.mem, total),
+        None => mebibytes(row.used.mem),
+    }
 }
 
 fn traffic(app: &UsageRow, describe: fn(&Traffic) -> Option<String>) -> String {

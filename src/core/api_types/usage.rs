@@ -26,6 +26,18 @@ pub struct UsageRow {
     pub totals: CpusAndMemory,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
+    /// Only for services of Compose files and their instances, whose `totals` are usually placeholders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limits: Option<UsageLimits>,
+}
+
+/// Of the measured tasks together. `None` means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsageLimits {
+    pub cpus: Option<f64>,
+    /// In MiB.
+    pub mem: Option<f64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use super::{AppId, RunSpec};
 
 /// Has the name of an app in its Compose file.
-pub(super) const SERVICE_LABEL: &str = "compose.service";
+pub const SERVICE_LABEL: &str = "compose.service";
 
 const NAME_BYTES_MAX: usize = 128;
 

@@ -4,7 +4,7 @@ use super::project_label::SERVICE_LABEL;
 use super::{Limit, RunSpec, Scalar};
 
 /// The `cpus` of a service without a reservation, since an app has to reserve something.
-const PLACEHOLDER_CPUS: Scalar = Scalar::from_thousandths(10);
+pub const PLACEHOLDER_CPUS: Scalar = Scalar::from_thousandths(10);
 
 impl RunSpec {
     pub fn is_compose_service(&self) -> bool {

@@ -4,6 +4,7 @@
 // table for screen readers.
 
 import { formatMemory, formatNumber, formatPercent } from './format.js';
+import { describeResources } from './resources.js';
 import { agentState, isAvailable, nameOfState } from './status.js';
 
 const LABEL = 18, GAP = 8, RACK_LABEL = 24, RACK_GAP = 24, EDGE = 2;
@@ -185,7 +186,7 @@ export function findAt(map, x, y) {
 export function describe({ tile, block }, cluster) {
   const { hostname, used, totals } = tile.agent, app = block && cluster.apps.get(block.app);
   if (block && !app) return { title: block.app, state: nameOfState(block.state), detail: `a task of a job or a framework on ${hostname}` };
-  if (app) return { title: app.id, state: nameOfState(block.state), detail: `${formatNumber(app.cpus, 2)} CPU, ${formatMemory(app.mem)} on ${hostname}` };
+  if (app) return { title: app.id, state: nameOfState(block.state), detail: `${describeResources(app)} on ${hostname}` };
   return { title: hostname, state: agentState(tile.agent).label.toLowerCase(),
     detail: `${formatNumber(used.cpus)} of ${totals.cpus} CPUs and ${formatMemory(used.mem)} of ${formatMemory(totals.mem)} booked, ${tile.blocks.length} instances` };
 }

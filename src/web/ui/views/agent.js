@@ -3,6 +3,7 @@
 import { describeMoves, whatIf } from '../actions.js';
 import { apiButton, tableHead } from '../controls.js';
 import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
+import { cpusOrDash, memoryOrDash, reservedCpus } from '../resources.js';
 import { html } from '../html.js';
 import { problemNote } from '../problems.js';
 import { isFramework, linkTo, linkToApp } from '../router.js';
@@ -51,8 +52,8 @@ export const agentView = {
       <div class="columns"><section><h2>Instances here</h2>
         <table>${tableHead('App', 'State', ['CPU', 'number'], ['Memory', 'number'])}
           <tbody>${[...here].sort().map(([key, { app, state: name, count }]) => {
-            const { cpus, mem } = cluster.apps.get(app) ?? {}, isApp = cluster.apps.has(app);
-            return html`<tr key="${key}"><th scope="row"><a class="cover" data-row href="${isApp ? linkToApp(app) : linkTo(isFramework(app) ? 'frameworks' : 'jobs')}">${icon(name)}${app}${count > 1 && html`<span class="soft">× ${count}</span>`}</a></th><td>${nameOfState(name)}</td><td class="number">${isApp ? formatNumber(cpus * count, 2) : '–'}</td><td class="number">${isApp ? formatMemory(mem * count) : '–'}</td></tr>`;
+            const definition = cluster.apps.get(app) ?? {}, isApp = cluster.apps.has(app);
+            return html`<tr key="${key}"><th scope="row"><a class="cover" data-row href="${isApp ? linkToApp(app) : linkTo(isFramework(app) ? 'frameworks' : 'jobs')}">${icon(name)}${app}${count > 1 && html`<span class="soft">× ${count}</span>`}</a></th><td>${nameOfState(name)}</td><td class="number">${cpusOrDash(reservedCpus(definition) * count)}</td><td class="number">${memoryOrDash(definition.mem * count)}</td></tr>`;
           })}</tbody></table>
         ${!here.size && html`<p class="calm">Nothing${scope() && ` of ${scope()}`} runs here.</p>`}</section>
         ${!scope() && html`<section class="prose"><h2>${isAvailable(agent) ? 'If it were lost' : 'If it does not return'}</h2>${data.loss ? describeMoves(data.loss) : html`<p>Checking…</p>`}

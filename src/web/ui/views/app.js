@@ -6,6 +6,7 @@ import { styledLines } from '../colours.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
 import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, plural, shortId, versionLabel } from '../format.js';
+import { describeResources } from '../resources.js';
 import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
 import { problemNote } from '../problems.js';
@@ -85,15 +86,15 @@ const usagePath = (context) => `/v1/usage?app=${encodeURIComponent(idOf(context)
 function vitals({ usage, history }) {
   const [measured] = usage?.apps ?? [];
   if (!measured) return '';
-  const { traffic, used, totals } = measured;
+  const { traffic, used } = measured, totals = measured.limits ?? measured.totals;
   const fact = (graph, label, value, note, isBad) => html`<div><dt>${label}</dt><dd class="${isBad && 'problem'}">${value}${note && html` <small>${note}</small>`}</dd>${graph && sparkline(graph, history)}</div>`;
   const isTcp = traffic?.connectionsPerSecond > 0 && !traffic.requestsPerSecond, rate = isTcp ? traffic.connectionsPerSecond : traffic?.requestsPerSecond;
   return html`<dl class="vitals usage" key="vitals">
     ${traffic && html`${fact(!isTcp && 'requests', isTcp ? 'Connections' : 'Requests', formatNumber(rate, rate < 10 ? 1 : 0), 'per second')}
       ${!isTcp && fact('errors', 'Failed', rate ? `${formatNumber((traffic.errorsPerSecond / rate) * 100)}%` : '–', traffic.abandonedPerSecond > 0 ? `${formatNumber((traffic.abandonedPerSecond / rate) * 100)}% abandoned` : rate > 0 && '5xx or no response', traffic.errorsPerSecond > 0)}
       ${!isTcp && fact('time', 'Response time', traffic.p50Millis === null ? '–' : formatMillis(traffic.p50Millis), traffic.p99Millis !== null && `99% within ${formatMillis(traffic.p99Millis)}`)}`}
-    ${fact('cpus', 'CPU', formatNumber(used.cpus, 2), `of ${formatNumber(totals.cpus, 2)}`)}
-    ${fact('mem', 'Memory', formatMemory(used.mem), `of ${formatMemory(totals.mem)}`)}</dl>`;
+    ${fact('cpus', 'CPU', formatNumber(used.cpus, 2), totals.cpus ? `of ${formatNumber(totals.cpus, 2)}` : 'no limit')}
+    ${fact('mem', 'Memory', formatMemory(used.mem), totals.mem ? `of ${formatMemory(totals.mem)}` : 'no limit')}</dl>`;
 }
 
 // ---- instances ---------------------------------------------------------------------------------------------------
@@ -208,7 +209,7 @@ export const appView = {
         <div><dt>${hasImage ? 'Image' : 'Command'}</dt><dd><span class="${hasImage ? 'breaks' : 'content'}" title="${contentOf(app)}">${contentOf(app)}</span></dd></div>
         ${addresses(data, cluster)}
         <div><dt>Instances</dt><dd>${app.instances}</dd></div>
-        <div><dt>Each has</dt><dd>${plural(app.cpus, 'CPU')}, ${formatMemory(app.mem)}</dd></div>
+        <div><dt>Each has</dt><dd>${describeResources(app)}</dd></div>
         <div><dt>Changed</dt><dd>${formatAgo(app.version)}</dd></div>
         ${Object.keys(app.labels).length > 0 && html`<div><dt>Labels</dt><dd>${Object.entries(app.labels).map(([key, value]) => html`<a href="#/apps?q=${encodeURIComponent(`${key}=${value}`)}">${key}=${value}</a> `)}</dd></div>`}
       </dl>

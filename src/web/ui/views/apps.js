@@ -2,7 +2,8 @@
 
 import { toCurl } from '../api.js';
 import { apiButton, commandLine, moreRows, queryButton, sortHeader } from '../controls.js';
-import { contentOf, formatAgo, formatMemory, formatNumber, groupOf, plural } from '../format.js';
+import { contentOf, formatAgo, formatNumber, groupOf, plural } from '../format.js';
+import { cpusOrDash, memoryOrDash, reservedCpus } from '../resources.js';
 import { html } from '../html.js';
 import { linkTo, linkToApp, linkToGroup } from '../router.js';
 import { may } from '../session.js';
@@ -30,8 +31,8 @@ function matches(app, search) {
 const row = (app, shown) => html`<tr key="${app.id}">
   <th scope="row"><a class="cover" data-row href="${linkToApp(app.id)}">${icon(APP_STATES[app.state].shape, APP_STATES[app.state].label)}${shown}</a></th>
   <td class="state">${healthBar(app)}<span>${describeState(app) || app.instances}</span></td>
-  <td class="number">${formatNumber(app.cpus * app.instances)}</td>
-  <td class="number">${formatMemory(app.mem * app.instances)}</td>
+  <td class="number">${cpusOrDash(reservedCpus(app) * app.instances)}</td>
+  <td class="number">${memoryOrDash(app.mem * app.instances)}</td>
   <td class="wide">${app.ports?.[0] ?? html`<span class="soft">–</span>`}</td>
   <td class="wide roomy"><span class="content" title="${contentOf(app)}">${contentOf(app)}</span></td>
   <td class="wide soft">${formatAgo(app.version)}</td></tr>`;
@@ -59,8 +60,8 @@ function groupRow(group, members) {
   const bad = members.filter((app) => APP_STATES[app.state].rank <= APP_STATES.pending.rank).length;
   return html`<tr key="${group}"><th scope="row"><a class="cover" data-row href="${linkToGroup(group)}">${icon(APP_STATES[worst.state].shape, APP_STATES[worst.state].label)}${group}</a></th>
     <td class="state">${healthBar({ counts })}<span>${plural(members.length, members.some((app) => app.project) ? 'service' : 'app')}${bad > 0 && html`, <b>${bad} ${bad === 1 ? 'needs' : 'need'} attention</b>`}</span></td>
-    <td class="number">${formatNumber(sum(members, (app) => app.cpus * app.instances), 0)}</td>
-    <td class="number">${formatMemory(sum(members, (app) => app.mem * app.instances))}</td><td class="wide"></td><td class="wide roomy"></td><td class="wide"></td></tr>`;
+    <td class="number">${cpusOrDash(sum(members, (app) => reservedCpus(app) * app.instances))}</td>
+    <td class="number">${memoryOrDash(sum(members, (app) => app.mem * app.instances))}</td><td class="wide"></td><td class="wide roomy"></td><td class="wide"></td></tr>`;
 }
 
 function groups(apps) {

@@ -54,3 +54,11 @@ async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
     shop.change("update shop/api --mem 512", &[]).await;
     assert!(!shop.expect("status shop/api", &["512 MiB"]).await.contains("ran out of memory"));
 }
+
+#[tokio::test]
+async fn status_shows_limits_instead_of_placeholders() {
+    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    shop.expect("status shop/api", &["none reserved\nLimits:       0.5 CPUs, 128 MiB for each instance"])
+        .await;
+    shop.expect("status shop/web", &["none reserved\nLimits:       none"]).await;
+}
