@@ -5,7 +5,8 @@ use platformd_core::api_types::what_if::{Move, MovePlan};
 
 const BALANCED: &str = "The cluster is balanced. Nothing to move.
 This compares the CPUs and memory that tasks request, not their number: a task moves if its agent is at least 20% fuller
-than the other agent would be.";
+than the other agent would be. Of Compose services that request nothing, only replicas are spread; 'platformd top' shows
+what the agents use.";
 
 pub(crate) fn format_rebalance(plan: &MovePlan, is_applied: bool) -> String {
     let mut lines = Vec::new();

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::outcome::{count_by_agent, eligible_agents};
 use super::{AgentName, Simulation};
 use crate::domain::Sorting as _;
-use crate::domain::{AgentId, AppId, Goal, InstanceId, Resources, Strategy};
+use crate::domain::{AgentId, AppId, AppVersion, Goal, InstanceId, Resources, Strategy};
 use crate::planner::starts_replacement_first;
 use crate::scheduler::{fits_on_other_host, load, misplaced, only_host, share};
 use crate::state::{AgentRow, ClusterState, Command, InstanceRow};
@@ -88,7 +88,8 @@ pub fn rebalance(
         let violates = violation.is_some();
         let candidate = violation.or_else(|| move_for_load(&current, &may_try));
         let candidate = candidate.or_else(|| move_off_only_host(&current, &only_hosts, &may_try));
-        let Some(mut candidate) = candidate else { break };
+        let is_by_number = candidate.is_none();
+        let Some(mut candidate) = candidate.or_else(|| move_by_number(&current, &may_try)) else { break };
         let is_needed = violates
             || only_hosts
                 .iter()
@@ -112,8 +113,8 @@ pub fn rebalance(
             let helps = |to: &&AgentRow| {
                 let has_failed =
                     failed_starts.iter().any(|it| it.agent == to.info.id && it.is_avoided(next.now()));
-                let is_better =
-                    reduces_load(to) || (is_needed && to.info.hostname != candidate.from.hostname);
+                let is_better = reduces_load(to)
+                    || ((is_needed || is_by_number) && to.info.hostname != candidate.from.hostname);
                 violates || (is_better && !has_failed)
             };
             let to = to.filter(helps).map(|to| (to, ImbalanceScore::of(&next)));
@@ -200,6 +201,28 @@ fn move_off_only_host(
         let fits = fits_on_other_host(state, app, host, simulation.ineligible_agents(), simulation.now());
         Relocation::of(state, row, "all instances of its app are on one host".to_owned()).filter(|_| fits)
     })
+}
+
+/// An instance of a service without reservations, which adds to no load, from an agent that has at least two more of them
+/// than another.
+fn move_by_number(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation> {
+    let state = simulation.state();
+    let apps = state.apps.iter().filter_map(|(app, _)| state.current(app));
+    apps.filter(|it| it.spec.has_placeholder_cpus() && it.spec.instances > 1).find_map(
+        |AppVersion { app, .. }| {
+            let counts = count_by_agent(state.app_instances(app).filter(|row| row.is_live()));
+            let count = |agent: &AgentId| counts.get(agent).copied().unwrap_or(0);
+            let fewest =
+                eligible_agents(state, simulation.ineligible_agents()).map(|it| count(&it.info.id)).min()?;
+            let row = state.app_instances(app).find(|row| {
+                row.task.as_ref().is_some_and(|it| {
+                    it.is_live() && count(&it.agent) >= fewest + 2 && may_try(row, &it.agent)
+                })
+            })?;
+            let reason = "its agent has more instances of its app than another".to_owned();
+            Relocation::of(state, row, reason).filter(|_| can_move_for_load(simulation, app))
+        },
+    )
 }
 
 /// Picks an instance to move in order to balance load (see [`LOAD_GAP`]): the largest candidate on the most loaded

@@ -62,3 +62,14 @@ async fn status_shows_limits_instead_of_placeholders() {
         .await;
     shop.expect("status shop/web", &["none reserved\nLimits:       none"]).await;
 }
+
+#[tokio::test]
+async fn rebalance_spreads_replicas_that_reserve_nothing() {
+    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    shop.cluster.record(vec![an_agent("a2").with_proxy().register()]);
+    shop.change("scale shop/web 3", &[]).await;
+    shop.expect("rebalance", &["Nothing to move"]).await;
+    shop.cluster.record(vec![an_agent("a3").with_proxy().register()]);
+    let plan = shop.expect("rebalance", &[" to a3"]).await;
+    assert_eq!(plan.matches(" from ").count(), 1, "{plan}");
+}
