@@ -35,6 +35,7 @@ pub use self::from_master::FromMaster;
 use self::usage::usage_json;
 use super::HostProxy;
 use super::core::record::TaskRecord;
+use super::core::secret_mask::SecretMask;
 use super::driver::{DriverError, OutputLine, OutputRange, SANDBOX, TaskDriver, TaskHandle};
 use super::view::AgentView;
 use platformd_base::env;
@@ -185,6 +186,8 @@ struct LogRange {
     since: Option<String>,
     /// Whether each line starts with the time at which it was written.
     timestamps: bool,
+    /// Whether to hide the task's secrets.
+    masked: bool,
 }
 
 /// stdout and stderr of a process or container, in the order in which they were written.
@@ -203,6 +206,10 @@ async fn stream_logs(
     };
     let task = context.view.executor_or_task(&TaskId::new(id.as_str()));
     let record = context.view.task(&task);
+    let mask = record.as_ref().filter(|_| range.masked).map(|record| SecretMask::of(&record.launch));
+    if range.masked && mask.is_none() {
+        return not_found(format!("the secrets of task {id:?} are no longer known; omit 'masked'"));
+    }
     // The output of the latest tasks is kept for some time after they were removed.
     let removed = || TaskHandle::new(task);
     let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
@@ -213,8 +220,14 @@ async fn stream_logs(
     match context.driver.output(&handle, range).await {
         Ok(output) => {
             let mut unfinished = None;
-            let text =
-                output.map(move |lines| lines.map(|lines| format_lines(&lines, with_times, &mut unfinished)));
+            let mut format = move |lines: &[OutputLine]| {
+                let bytes = format_lines(lines, with_times, &mut unfinished);
+                let Some(mask) = &mask else { return bytes };
+                let mut text = String::from_utf8_lossy(&bytes).into_owned();
+                mask.apply(&mut text);
+                text.into()
+            };
+            let text = output.map(move |lines| lines.map(|lines| format(&lines)));
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
         }
         Err(DriverError::Missing) => {

@@ -61,7 +61,9 @@ pub(crate) async fn stream(
             .ok_or_else(|| ApiError::missing(format!("Task '{task}' is the first of its instance")))?;
     }
     let with_times = query.flag("timestamps", false);
-    let resource = format!("logs?{}&timestamps={with_times}", agent_query(&query));
+    // Older agents refuse this parameter.
+    let masked = if query.flag("masked", false) { "&masked=true" } else { "" };
+    let resource = format!("logs?{}&timestamps={with_times}{masked}", agent_query(&query));
     let path = agent_client::task_path(&task, &resource);
     let response = agent_client::get_task_resource(&context, &task, &path, &headers).await?;
     Ok(continuing(Body::new(response.into_body()).into_data_stream(), permit))

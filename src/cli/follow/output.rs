@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Empty if it cannot be read, which must not end the command.
 pub(super) async fn last_lines(master: &MasterClient, task: &str) -> Vec<String> {
-    let path = format!("/v1/tasks/{}/logs?tail={OUTPUT_LINES_MAX}", encode_segment(task));
+    let path = format!("/v1/tasks/{}/logs?tail={OUTPUT_LINES_MAX}&masked=true", encode_segment(task));
     let mut bytes = Vec::new();
     let read = async {
         let Ok(mut stream) = get_stream(master, &path).await else { return };

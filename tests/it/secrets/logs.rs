@@ -121,3 +121,19 @@ fn quotes_no_secret_of_a_task_that_has_crashed() {
     cluster.expect("events -o wide", 0, "cannot connect to ***");
     assert_unmarked("the log of the agent", cluster.agent.as_ref().unwrap().text().as_bytes());
 }
+
+#[test]
+fn deploy_quotes_no_secret_of_an_unhealthy_task() {
+    let (cluster, _) = Cluster::start_secured();
+    cluster.set("/shop/db", MARKED);
+    let check = json!({
+        "protocol": "COMMAND", "command": {"value": "false"}, "gracePeriodSeconds": 0, "intervalSeconds": 2,
+        "timeoutSeconds": 1, "maxConsecutiveFailures": 3,
+    });
+    let app = json!({
+        "id": "/shop/web", "cmd": "echo \"cannot log in with $DB\"; sleep 600", "healthChecks": [check],
+        "cpus": 0.1, "mem": 32, "secrets": {"db": {"source": "/shop/db"}}, "env": {"DB": {"secret": "db"}},
+    });
+    cluster.write_private("web.json", &app.to_string());
+    cluster.expect("deploy web.json", 6, "cannot log in with ***");
+}
