@@ -34,7 +34,7 @@ function vitals({ apps, agents, resilience }) {
     ${vital(linkTo('apps'), 'Apps up', formatNumber(active.filter((app) => app.counts.healthy + app.counts.not_listening).length), ` of ${formatNumber(active.length)}`)}
     ${vital(linkTo('apps'), 'Instances healthy', formatNumber(healthy), html` of ${formatNumber(wanted)}${closed > 0 && html`<span>${formatNumber(closed)} not listening</span>`}`)}
     ${vital(linkTo('agents'), 'Agents ready', formatNumber(ready.length), ` of ${formatNumber(agents.size)}`)}
-    ${vital(linkTo('agents', '', { sort: 'cpus' }), 'CPUs not booked', formatNumber(total('totals') - total('used')), ` of ${formatNumber(total('totals'))}`)}
+    ${vital(linkTo('agents', '', { sort: 'cpus' }), 'CPUs free', formatNumber(total('totals') - total('used')), ` of ${formatNumber(total('totals'))}`)}
     ${!scope() && vital(linkTo('agents', '', { sort: 'lost' }), 'Safe to lose', resilience ? formatNumber(resilience.checked - resilience.critical.length) : '–', resilience ? ` of ${formatNumber(resilience.checked)} agents` : '')}
   </dl>`;
 }
