@@ -1,5 +1,6 @@
 //! Secrets of the cluster with real masters and agents: where values go, and how they outlive cluster secrets.
 
+mod compose_keys;
 mod containers;
 mod keyring;
 mod logs;
