@@ -267,3 +267,21 @@ fn rejects_unusable_parameters_of_apps_groups_and_jobs() {
         }
     }
 }
+
+#[test]
+fn service_has_the_weight_of_a_plain_container_and_learns_its_limit() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    let cluster = Cluster::start(1, 1, "docker");
+    let run_service = |id: &str, command: &str| {
+        let mut app = an_app(&image, command);
+        (app["cpus"], app["mem"], app["resourceLimits"]) = (json!(0.01), json!(0), json!({"mem": 48}));
+        app["labels"] = json!({"compose.service": "web"});
+        run(&cluster.http[0], id, &app)
+    };
+    let script =
+        "cd /sys/fs/cgroup; read w <cpu/cpu.shares || read w <cpu.weight; echo weight $w >&2; exit 1";
+    let message = run_service("/weight", script);
+    assert!(message.ends_with("weight 1024") || message.ends_with("weight 100"), "{message}");
+    let message = run_service("/killed", "/probe alloc 256");
+    assert!(message.contains("limit of 48 MiB") && message.contains("'mem_limit'"), "{message}");
+}
