@@ -187,6 +187,9 @@ impl EventLoop {
         #[cfg(not(feature = "sim"))]
         {
             report.lacks_restic = crate::backups::find_restic().is_none();
+            let was_low = self.sent_machine.as_ref().is_some_and(|sent| sent.is_low_on_memory);
+            report.is_low_on_memory =
+                self.core.can_send(Level::V0_4) && crate::host::resources::is_low_on_memory(was_low);
         }
         report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
         let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
@@ -214,8 +217,9 @@ impl EventLoop {
     fn exclude_task_ports_from_proxy(&self) {
         if let Some(proxy) = &self.proxy {
             proxy.set_task_ports(self.data_dir.agent_id(), self.core.task_ports());
-            proxy.set_private_ports(self.core.private_ports());
             proxy.set_project_tasks(self.data_dir.agent_id(), self.core.project_tasks());
+            // Last, since the firewall is written only once it has these.
+            proxy.set_private_ports(self.core.private_ports());
         }
     }
 
@@ -342,6 +346,10 @@ impl EventLoop {
             && self.core.has_ended_tasks()
         {
             copy.remove_tasks(&|task: &TaskId| self.core.record(task).is_some_and(TaskRecord::is_ended));
+        }
+        if let Some(proxy) = self.proxy.as_ref().filter(|_| has_ended_task) {
+            // The engine gives the address of an ended container to the next one.
+            proxy.set_project_tasks(self.data_dir.agent_id(), self.core.project_tasks());
         }
         if has_changes {
             self.save().await;

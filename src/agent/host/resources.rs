@@ -48,6 +48,14 @@ pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
+/// Whether less than 20 % of the machine's memory is available. It then takes 22 % to recover, because each change is an
+/// entry of the log.
+pub(crate) fn is_low_on_memory(was_low: bool) -> bool {
+    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let amounts = meminfo(&text, "MemAvailable:").zip(meminfo(&text, "MemTotal:"));
+    amounts.is_some_and(|(available, total)| available * 100 < total * if was_low { 22 } else { 20 })
+}
+
 fn detection_error(what: &str, example: &str, reason: &str) -> io::Error {
     io::Error::other(format!("detect {what} ({reason}); set it with --resources '{example}'"))
 }
@@ -58,15 +66,15 @@ fn available(total: u64, system: u64) -> u64 {
 }
 
 fn memory_mib() -> Option<u64> {
-    let total = mem_total(&fs::read_to_string("/proc/meminfo").ok()?)?;
+    let total = meminfo(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
     let limits = MEMORY_LIMITS.iter().filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
     let limit = limits.map(|bytes: u64| bytes / BYTES_PER_MIB).min();
     Some(limit.map_or(total, |limit| total.min(limit)))
 }
 
 /// Returns MiB. The kernel writes "kB" but means KiB. Source: proc_meminfo(5).
-fn mem_total(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+fn meminfo(text: &str, key: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib / 1024)
 }
@@ -85,7 +93,7 @@ mod tests {
         assert_eq!(available(8192, SYSTEM_MEM), 7168);
         assert_eq!(available(1500, SYSTEM_MEM), 750);
         assert_eq!(available(0, SYSTEM_MEM), 0);
-        assert_eq!(mem_total("MemFree: 1 kB\nMemTotal:       16384000 kB\n"), Some(16000));
+        assert_eq!(meminfo("MemFree: 1 kB\nMemTotal:       16384000 kB\n", "MemTotal:"), Some(16000));
     }
 
     #[test]

@@ -25,6 +25,9 @@ pub struct MachineReport {
     /// Only agents report them, from [`super::Level::V0_4`] on.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_volumes: Vec<ImageVolume>,
+    /// Only agents report it, from [`super::Level::V0_4`] on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_low_on_memory: bool,
 }
 
 impl MachineReport {

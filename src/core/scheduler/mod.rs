@@ -20,6 +20,7 @@ mod offers;
 mod ports;
 #[cfg(test)]
 mod preference_tests;
+mod project_host;
 mod project_volume;
 mod rank;
 mod rejection;

@@ -1,11 +1,12 @@
 //! Decides on which agent an app with data of its project runs, and when.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::constraints::ConstraintSet;
 use super::free_capacity::AgentCapacity;
 use super::requirements::Requirements;
-use super::{feasibility, load};
+use super::{feasibility, load, project_host};
 use crate::domain::{AgentId, AppId, AppVersion, InstanceId, Resources, Scalar};
 use crate::state::{AgentRow, ClusterState};
 
@@ -41,8 +42,9 @@ pub(super) fn agent_for<'a>(
     first_agent(state, &project, excluded).ok_or(Obstacle::NoCommonAgent)
 }
 
-/// Among the agents that suit each app, prefers one with room for all their instances, and then the least loaded.
-fn first_agent<'a>(
+/// Among the agents that suit each app, prefers one with room for all their instances and with free memory, then the one
+/// with most single instances of the project, and then the least loaded.
+pub(super) fn first_agent<'a>(
     state: &'a ClusterState,
     project: &AppId,
     excluded: &BTreeSet<AgentId>,
@@ -66,7 +68,17 @@ fn first_agent<'a>(
     });
     let suitable =
         capacities.filter(|capacity| each.iter().all(|app| feasibility::check(app, capacity).is_ok()));
-    let best = suitable.min_by_key(|capacity| (!capacity.available.contains(&all), load(capacity.agent)))?;
+    let counts = project_host::instance_counts(state, project, &|_| None);
+    let best = suitable.min_by_key(|capacity| {
+        let id = &capacity.agent.info.id;
+        let single = Reverse(counts.get(id).map_or(0, |(single, _)| *single));
+        (
+            !capacity.available.contains(&all),
+            project_host::is_low_on_memory(state, id),
+            single,
+            load(capacity.agent),
+        )
+    })?;
     Some(&best.agent.info.id)
 }
 

@@ -1,6 +1,7 @@
 //! Planner, scheduler and state together, with agents that the tests control.
 
 mod failed_starts;
+mod projects;
 mod quotas;
 mod skew;
 

@@ -1,14 +1,14 @@
 //! Scores of the agents that run an app's tasks, and of the agent for its next instance.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::PLACED_MAX;
 use super::instances::is_reachable;
 use crate::domain::{AgentId, AgentInfo, AppId, AppVersion, Strategy, TaskId, Timestamp};
 use crate::scheduler::scorer::{ScoreComponent, Scorer};
-use crate::scheduler::{load, rank, share};
+use crate::scheduler::{load, project_host, rank, share};
 use crate::state::{AgentRow, ClusterState, InstanceRow};
 
 /// The values by which agents are ranked for one instance: points if the app has preferences or uses bin-packing,
@@ -95,6 +95,11 @@ pub(super) fn next_agent(
             }
         }
     })?;
+    let hosts = project_host::preferred_agents(state, app_version, &BTreeSet::new(), &avoided, &|_| None);
+    let of_project = hosts.iter().find_map(|(id, needed)| {
+        eligible.iter().find(|agent| agent.info.id == *id && needed.fits(&agent.available()))
+    });
+    let best = of_project.unwrap_or(best);
     Some(AgentScore::of(best, instances_on(best), load(best), scorer.as_mut()))
 }
 

@@ -37,9 +37,9 @@ use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
 use super::hash_map::FixedHashMap;
-use super::project_volume;
 use super::requirements::Requirements;
 use super::scorer::Scorer;
+use super::{project_host, project_volume};
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
 
@@ -288,7 +288,9 @@ impl PlacementIndex {
         let mut placements = match (count.min(roles.allowed(id, &size)), only_agent) {
             (0, _) | (_, Some(Err(_))) => Vec::new(),
             (allowed, Some(Ok(agent))) => self.place_on(agent, id, version, &mut demand, allowed),
-            (allowed, None) => self.place_near_data(cycle.state, id, version, &mut demand, allowed),
+            (allowed, None) => {
+                self.place_near_data(cycle.state, cycle.excluded, id, version, &mut demand, allowed)
+            }
         };
         if demand.has_interchangeable_instances() {
             group_by_agent(&mut placements);
@@ -315,10 +317,11 @@ impl PlacementIndex {
     }
 
     /// As [`Self::place`], but first tries the agents that have data from a `VOLUME` of the app's image, or have pulled it
-    /// for this upgrade. No instance waits for such an agent.
+    /// for this upgrade, and then the hosts of its project. No instance waits for such an agent.
     fn place_near_data(
         &mut self,
         state: &ClusterState,
+        excluded: &BTreeSet<AgentId>,
         id: &AppId,
         version: SpecVersion,
         demand: &mut Demand,
@@ -339,6 +342,17 @@ impl PlacementIndex {
                     demand,
                     spare.min(count - placements.len()),
                 ));
+                demand.search = None;
+            }
+        }
+        let assumed = |instance: &InstanceId| self.assumed.get(instance).map(|it| it.agent.clone());
+        let hosts = state.versions.get(&(id.clone(), version));
+        let hosts =
+            hosts.map(|it| project_host::preferred_agents(state, it, excluded, &demand.avoided, &assumed));
+        for (agent, needed) in hosts.into_iter().flatten() {
+            let number = self.agents.number(&agent);
+            if placements.len() < count && self.agents.get(number).has_room(&needed) {
+                placements.extend(self.place_on(&agent, id, version, demand, count - placements.len()));
                 demand.search = None;
             }
         }

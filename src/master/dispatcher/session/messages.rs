@@ -122,7 +122,11 @@ impl Session {
     }
 
     async fn on_machine_report(&mut self, report: MachineReport) -> Result<(), ClosedBy> {
-        let level = if report.image_volumes.is_empty() { Level::V0_3 } else { Level::V0_4 };
+        let level = if report.image_volumes.is_empty() && !report.is_low_on_memory {
+            Level::V0_3
+        } else {
+            Level::V0_4
+        };
         if self.level < level || !report.is_within_limits() {
             return Ok(());
         }
