@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Endpoint, set_weights};
 use crate::domain::{AppId, Goal, RunSpec, TaskState};
-use crate::protocol::{ProjectApp, ProjectChanges, ProjectTask};
+use crate::protocol::{AppScale, ProjectApp, ProjectChanges, ProjectTask, TaskPhase};
 use crate::state::{ClusterState, InstanceRow, Table, TaskRow};
 
 /// Cheap to clone.
@@ -87,16 +87,32 @@ fn project_app(state: &ClusterState, app: &AppId) -> Option<ProjectApp> {
         let weight = endpoints.next_if(|it| it.task == task.id).map(|it| it.weight);
         let private_ports = private_ports(state, spec, task);
         let agent = &state.agents.get(&task.agent)?.info;
-        (weight.is_some() || !private_ports.is_empty()).then(|| ProjectTask {
+        Some(ProjectTask {
             task: task.id.clone(),
             host: agent.hostname.clone(),
             ip_address: agent.ip_address.clone(),
             peer_port: agent.projects.peer_port,
             weight,
             private_ports,
+            phase: phase(task),
         })
     });
-    Some(ProjectApp { app: app.clone(), names, tasks: tasks.collect() })
+    let scale = match current.map_or(0, |spec| spec.instances) {
+        _ if canary.is_some() || current.is_some_and(RunSpec::is_on_every_agent) => AppScale::Balanced,
+        0 => AppScale::Stopped,
+        1 => AppScale::Single,
+        _ => AppScale::Balanced,
+    };
+    Some(ProjectApp { app: app.clone(), names, tasks: tasks.collect(), scale })
+}
+
+fn phase(task: &TaskRow) -> TaskPhase {
+    match task.status.state {
+        _ if task.is_stopping() => TaskPhase::Stopping,
+        _ if task.unreachable_since.is_some() => TaskPhase::Unreachable,
+        TaskState::Running => TaskPhase::Running,
+        _ => TaskPhase::Starting,
+    }
 }
 
 fn rank(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<Rank> {

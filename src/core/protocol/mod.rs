@@ -50,7 +50,7 @@ pub use measurements::{
     MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
     RequestTotals, UsageTotals, Watch,
 };
-pub use projects::{PeerKeys, ProjectApp, ProjectChanges, ProjectTask};
+pub use projects::{AppScale, PeerKeys, ProjectApp, ProjectChanges, ProjectTask, TaskPhase};
 pub use request_result::RequestResult;
 pub use resolver::{
     ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,

@@ -21,6 +21,15 @@ impl ProjectChanges {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Leaves what an agent below [`Level::V0_4`](crate::domain::Level::V0_4) may get.
+    pub fn remove_direct_routes(&mut self) {
+        for app in &mut self.apps {
+            app.scale = AppScale::default();
+            app.tasks.retain(|task| task.weight.is_some() || !task.private_ports.is_empty());
+            app.tasks.iter_mut().for_each(|task| task.phase = TaskPhase::default());
+        }
+    }
 }
 
 /// An app on the network of its project.
@@ -29,8 +38,34 @@ pub struct ProjectApp {
     pub app: AppId,
     /// In lower case.
     pub names: Vec<String>,
-    /// Those that get connections, or have private ports.
+    /// All live ones. Release 0.3.0 sends only those that get connections, or have private ports.
     pub tasks: Vec<ProjectTask>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scale: AppScale,
+}
+
+/// How many instances an app wants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppScale {
+    Stopped,
+    Single,
+    /// Replicas, or a canary: only the proxy keeps their shares.
+    #[default]
+    Balanced,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskPhase {
+    Starting,
+    #[default]
+    Running,
+    /// Includes its drain.
+    Stopping,
+    Unreachable,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +79,8 @@ pub struct ProjectTask {
     pub weight: Option<u32>,
     /// Host ports that are closed to the containers of other projects.
     pub private_ports: Vec<u16>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub phase: TaskPhase,
 }
 
 /// The keys with which proxies authenticate to each other.

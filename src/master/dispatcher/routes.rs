@@ -241,6 +241,9 @@ impl SentRoutes {
         self.certificates.add_to(&mut messages, &published.certificates);
         if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_3) {
             first.ingress.projects = published.projects.changes_since(self.projects.as_ref());
+            if self.level < Level::V0_4 {
+                first.ingress.projects.remove_direct_routes();
+            }
             self.projects = Some(published.projects);
         }
         let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;

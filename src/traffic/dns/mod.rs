@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::forward::with_length;
-pub use self::resolver::{ProjectNetworks, Resolver};
+pub use self::resolver::{ProjectName, ProjectNetworks, Resolver};
 use self::respond::{Transport, respond};
 pub(crate) use self::udp::{Addresses, BUFFER_BYTES, QuerySocket};
 use platformd_base::env;

@@ -27,14 +27,26 @@ use platformd_core::protocol::{CatalogChanges, ContainerNetwork};
 const FORWARDS_MAX: usize = 512;
 /// In seconds. The address of an app never changes, but an alias may move to another app.
 const PROJECT_TTL: u32 = 5;
-/// Of apps that share an alias. So many fit into a packet with the longest name.
-const PROJECT_ANSWERS_MAX: usize = 12;
+/// So many fit into a message over TCP.
+const PROJECT_ANSWERS_MAX: usize = 200;
+/// A provisional answer is held back for up to 3 s. Docker's resolver waits for 4 s.
+const PROVISIONAL_CHECKS_MAX: usize = 150;
+const PROVISIONAL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+pub enum ProjectName {
+    /// The proxy does not know the apps yet.
+    Unknown,
+    /// It is no name of the project.
+    Other,
+    Found(Vec<Ipv4Addr>),
+    /// The answer may change as soon as the client is known.
+    Provisional(Vec<Ipv4Addr>),
+}
 
 /// The networks of projects, whose containers know the apps of the project by short names.
 pub trait ProjectNetworks: Send + Sync {
-    /// The addresses of the apps with this name, which is in lower case and has no final dot. `None` while they are
-    /// unknown.
-    fn addresses(&self, network: ContainerNetwork, name: &str) -> Option<Vec<Ipv4Addr>>;
+    /// `name` is in lower case and has no final dot.
+    fn look_up(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> ProjectName;
 
     /// Takes a connection that the firewall has redirected to the resolver's port, and returns any other.
     fn intercept(self: Arc<Self>, network: ContainerNetwork, stream: TcpStream) -> Option<TcpStream>;
@@ -65,6 +77,8 @@ enum Action {
     /// `None` if the message gets no response.
     Respond(Option<Vec<u8>>),
     Forward(Box<Message>),
+    /// With the response for the case that waiting brings no better one.
+    Delay(Option<Vec<u8>>),
 }
 
 impl Resolver {
@@ -144,14 +158,17 @@ impl Resolver {
     fn serve_packet(self: &Arc<Self>, message: &[u8], socket: &Arc<UdpSocket>, client: Client) {
         let response = match self.decide(message, Transport::Udp, client) {
             Action::Respond(response) => response,
-            Action::Forward(request) => match Arc::clone(&self.forwards).try_acquire_owned() {
-                Err(_) => server_failure(&request),
+            action => match Arc::clone(&self.forwards).try_acquire_owned() {
+                Err(_) => match action {
+                    Action::Forward(request) => server_failure(&request),
+                    Action::Respond(response) | Action::Delay(response) => response,
+                },
                 Ok(permit) => {
                     let (resolver, socket, message) =
                         (Arc::clone(self), Arc::clone(socket), message.to_vec());
                     env::spawn(async move {
                         if let Some(response) =
-                            resolver.forward(&message, &request, Transport::Udp, client).await
+                            resolver.complete(action, &message, Transport::Udp, client).await
                         {
                             let _ = socket.send_to(&response, client.address).await;
                         }
@@ -175,10 +192,8 @@ impl Resolver {
     ) -> std::io::Result<()> {
         loop {
             let message = timeout(TCP_TIMEOUT, read_query(&mut stream)).await??;
-            let response = match self.decide(&message, Transport::Tcp, client) {
-                Action::Respond(response) => response,
-                Action::Forward(request) => self.forward(&message, &request, Transport::Tcp, client).await,
-            };
+            let action = self.decide(&message, Transport::Tcp, client);
+            let response = self.complete(action, &message, Transport::Tcp, client).await;
             let Some(response) = response else { return Ok(()) };
             timeout(TCP_TIMEOUT, stream.write_all(&with_length(&response)?)).await??;
             if stop.is_cancelled() {
@@ -193,14 +208,19 @@ impl Resolver {
                 && let Some(query) = only_query(&request)
             {
                 let name = query.name().to_ascii().to_ascii_lowercase();
-                match self.projects.addresses(client.network, name.trim_end_matches('.')) {
+                match self.projects.look_up(client.network, client.address.ip(), name.trim_end_matches('.')) {
                     // The client asks again.
-                    None => return Action::Respond(None),
-                    Some(found) if !found.is_empty() => {
-                        return Action::Respond(answer(&request, query, &found));
+                    ProjectName::Unknown => return Action::Respond(None),
+                    ProjectName::Found(found) => {
+                        return Action::Respond(answer(&request, query, &found, transport));
                     }
-                    Some(_) if is_for_other_zone(query) => return Action::Forward(Box::new(request)),
-                    Some(_) => {}
+                    ProjectName::Provisional(found) => {
+                        return Action::Delay(answer(&request, query, &found, transport));
+                    }
+                    ProjectName::Other if is_for_other_zone(query) => {
+                        return Action::Forward(Box::new(request));
+                    }
+                    ProjectName::Other => {}
                 }
             }
             let zones = self.zones();
@@ -210,6 +230,24 @@ impl Resolver {
         };
         // A bug in the decoder must not crash the proxy.
         catch_unwind(AssertUnwindSafe(decide)).unwrap_or(Action::Respond(None))
+    }
+
+    async fn complete(
+        &self,
+        mut action: Action,
+        message: &[u8],
+        transport: Transport,
+        client: Client,
+    ) -> Option<Vec<u8>> {
+        for _ in 0..PROVISIONAL_CHECKS_MAX {
+            let Action::Delay(_) = action else { break };
+            sleep(PROVISIONAL_CHECK_INTERVAL).await;
+            action = self.decide(message, transport, client);
+        }
+        match action {
+            Action::Respond(response) | Action::Delay(response) => response,
+            Action::Forward(request) => self.forward(message, &request, transport, client).await,
+        }
     }
 
     async fn forward(
@@ -237,7 +275,7 @@ fn is_for_other_zone(query: &Query) -> bool {
 }
 
 /// The response for a name in a project. It has no records of other types than `A`.
-fn answer(request: &Message, query: &Query, addresses: &[Ipv4Addr]) -> Option<Vec<u8>> {
+fn answer(request: &Message, query: &Query, addresses: &[Ipv4Addr], transport: Transport) -> Option<Vec<u8>> {
     let mut response = Message::response(request.metadata.id, OpCode::Query);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     (response.metadata.recursion_available, response.metadata.authoritative) = (true, true);
@@ -246,6 +284,12 @@ fn answer(request: &Message, query: &Query, addresses: &[Ipv4Addr]) -> Option<Ve
         let record =
             |address: &Ipv4Addr| Record::from_rdata(query.name().clone(), PROJECT_TTL, RData::A(A(*address)));
         response.answers = addresses.iter().take(PROJECT_ANSWERS_MAX).map(record).collect();
+    }
+    while matches!(transport, Transport::Udp)
+        && response.to_vec().ok()?.len() > usize::from(request.max_payload())
+    {
+        response.answers.truncate(response.answers.len().checked_sub(1)? / 2);
+        response.metadata.truncation = true;
     }
     response.to_vec().ok()
 }

@@ -31,16 +31,11 @@ impl Activity {
 pub struct Monitored<S> {
     stream: S,
     activity: Arc<Activity>,
-    has_failed_write: bool,
 }
 
 impl<S> Monitored<S> {
     pub fn new(stream: S, activity: &Arc<Activity>) -> Self {
-        Self { stream, activity: Arc::clone(activity), has_failed_write: false }
-    }
-
-    pub fn has_failed_write(&self) -> bool {
-        self.has_failed_write
+        Self { stream, activity: Arc::clone(activity) }
     }
 
     fn record<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -65,7 +60,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Monitored<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.has_failed_write = matches!(result, Poll::Ready(Err(_)));
         self.record(result)
     }
 
@@ -75,7 +69,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.has_failed_write = matches!(result, Poll::Ready(Err(_)));
         self.record(result)
     }
 

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Monitored, StallDetector};
 use super::ingress::IngressConnection;
 use super::listener::PortFrontend;
+use super::reset::ResetSwitch;
 use super::slots::Slot;
 use super::workers::Shared;
 use super::{grpc, http, upload};
@@ -53,6 +54,7 @@ pub struct Accepted {
     pub shared: Arc<Shared>,
     /// Counts towards the connection limit until the connection and its tunnel have ended.
     pub permit: OwnedSemaphorePermit,
+    pub reset: ResetSwitch,
 }
 
 /// Where the requests of a connection go.

@@ -1,5 +1,6 @@
 //! One request of a client: the proxy chooses an app and an instance for each request, not for each connection.
 
+use std::io::Cursor;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,10 +9,12 @@ use hyper::header::{self, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt as _;
 
 use super::client::{ClientConnection, ClientRequest, Destination};
 use super::failure::Failure;
 use super::forward::{Exchange, forward};
+use super::instance_stream::InstanceStream;
 use super::outcome::Tally;
 use super::response_body::{Content, Reply, ResponseBody};
 use super::sticky::Session;
@@ -30,6 +33,7 @@ pub async fn respond(
     let mut open = ClientRequest::begin(client, !request.body().is_end_stream());
     let client = &open.client;
     let (is_head, is_http2) = (request.method() == Method::HEAD, request.version() == Version::HTTP_2);
+    let has_chunks = request.version() != Version::HTTP_10;
     let result = 'result: {
         let upgrade = match prepare(&mut request, client) {
             Ok(upgrade) => upgrade,
@@ -99,6 +103,10 @@ pub async fn respond(
     let mut response = result.unwrap_or_else(|reply| reply.into_response(!(is_head && is_http2)));
     if !is_http2 && is_last(client, response.status()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    if !has_chunks && !response.body().has_length() {
+        // Only the end of the connection ends this body.
+        client.accepted.reset.turn_on();
     }
     Ok(response.map(|content| ResponseBody::new(content, open)))
 }
@@ -188,8 +196,12 @@ async fn join(
     let copy = async {
         if let Ok((client_side, instance_side)) =
             futures_util::future::try_join(client_side, instance_side).await
+            && let Ok(instance) = instance_side.downcast::<TokioIo<InstanceStream>>()
         {
-            tunnel::copy(TokioIo::new(client_side), TokioIo::new(instance_side)).await;
+            client.accepted.reset.turn_on();
+            let (reader, writer) = tokio::io::split(instance.io.into_inner().for_tunnel());
+            let instance_side = tokio::io::join(Cursor::new(instance.read_buf).chain(reader), writer);
+            tunnel::copy(TokioIo::new(client_side), instance_side).await;
         }
     };
     let evicted = async {

@@ -9,11 +9,11 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Request, StatusCode};
 use ipnet::IpNet;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::{self, Accepted, Destination, HANDSHAKE_TIMEOUT};
 use super::preface::{HTTPS_PORT, Preface, ProxyHeader};
+use super::reset::ResettingStream;
 use super::response_body::Reply;
 use super::router::{Router, host_name};
 use super::service::Service;
@@ -79,7 +79,7 @@ impl Ingress {
     }
 
     /// Serves a connection until it ends.
-    pub async fn serve(self: Arc<Self>, stream: TcpStream, mut accepted: Accepted, is_tls: bool) {
+    pub async fn serve(self: Arc<Self>, stream: ResettingStream, mut accepted: Accepted, is_tls: bool) {
         let slot = self.slots.take();
         let evicted = slot.evicted();
         let serve = async {
@@ -98,7 +98,7 @@ impl Ingress {
                 Opened::Encrypted(_, service) if !service.admits_unread(accepted.address) => {}
                 Opened::Encrypted(stream, service) => {
                     slot.assign(service.port);
-                    Box::pin(tunnel::forward_connection(stream, &service)).await;
+                    Box::pin(tunnel::forward_connection(stream, &accepted.reset, &service)).await;
                 }
             }
         };
@@ -110,7 +110,12 @@ impl Ingress {
     }
 
     /// Replaces `client` by the address in a header of the PROXY protocol.
-    async fn handshake(&self, stream: TcpStream, client: &mut IpAddr, is_tls: bool) -> io::Result<Opened> {
+    async fn handshake(
+        &self,
+        stream: ResettingStream,
+        client: &mut IpAddr,
+        is_tls: bool,
+    ) -> io::Result<Opened> {
         let (mut preface, mut has_outer_tls) = (Preface::new(stream), None);
         // A proxy that uses the PROXY protocol passes the headers of its clients on, unchecked.
         let is_trusted = self.is_trusted(*client)

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::reset::ResettingStream;
 use super::tcp_info::TcpInfo;
 
 /// An idle connection fails 11 s after the last packet of the host.
@@ -27,7 +28,7 @@ const SILENCE_MILLIS_MAX: u32 = 10_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct InstanceStream {
-    stream: TcpStream,
+    stream: ResettingStream,
     /// Set when the host is lost, so that other instances are preferred.
     is_avoided: Arc<AtomicBool>,
     check: Pin<Box<Sleep>>,
@@ -48,7 +49,7 @@ impl InstanceStream {
         sockopt::set_socket_keepalive(&stream, true)?;
         let check = Box::pin(sleep(CHECK_INTERVAL));
         Ok(Self {
-            stream,
+            stream: ResettingStream::new(stream),
             is_avoided,
             check,
             is_checking: true,
@@ -65,6 +66,12 @@ impl InstanceStream {
         Self { ignores_closed_reader: true, ..self }
     }
 
+    /// For a tunnel: reports all failures, and ends with a reset unless it is shut down.
+    pub fn for_tunnel(mut self) -> Self {
+        self.stream.arm();
+        Self { ignores_closed_reader: false, ..self }
+    }
+
     fn start_checks(&mut self, cx: &mut Context<'_>) {
         if !self.is_checking {
             self.is_checking = true;
@@ -77,11 +84,11 @@ impl InstanceStream {
     /// Completes if the host does not acknowledge outstanding data.
     fn poll_lost(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         while self.is_checking && self.check.as_mut().poll(cx).is_ready() {
-            let info = TcpInfo::of(&self.stream).unwrap_or_default();
+            let info = TcpInfo::of(&self.stream.socket).unwrap_or_default();
             let is_silent = is_silent(&info);
             if is_silent && self.was_silent {
                 // Discards the outstanding data. Otherwise the instance would get it if the host came back.
-                let _best_effort = sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO));
+                self.stream.abort();
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
             self.was_silent = is_silent;

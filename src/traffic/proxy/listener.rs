@@ -15,6 +15,7 @@ use super::client::{self, Accepted, Destination, HANDSHAKE_TIMEOUT};
 use super::handover::SharedSocket;
 use super::ingress::Ingress;
 use super::preface::Preface;
+use super::reset::ResettingStream;
 use super::service::Service;
 use super::tunnel;
 use super::workers::Shared;
@@ -121,7 +122,10 @@ impl Listener {
             Frontend::Ingress { .. } => &self.shared.ingress_connections,
         };
         let Some(permit) = limit.acquire().await else { return };
-        let accepted = Accepted { address, worker: self.worker, shared: Arc::clone(&self.shared), permit };
+        let stream = ResettingStream::new(stream);
+        let reset = stream.switch.clone();
+        let accepted =
+            Accepted { address, worker: self.worker, shared: Arc::clone(&self.shared), permit, reset };
         match self.frontend.clone() {
             Frontend::Ingress { ingress, is_tls } => env::spawn(ingress.serve(stream, accepted, is_tls)),
             Frontend::Port(port) => match port.service.mode() {
@@ -132,7 +136,7 @@ impl Listener {
                 TrafficMode::Grpc => env::spawn(serve_grpc(stream, accepted, port)),
                 TrafficMode::Tcp if !port.service.admits_unread(address) => return,
                 TrafficMode::Tcp => env::spawn(async move {
-                    tunnel::forward_connection(stream, &port.service).await;
+                    tunnel::forward_connection(stream, &accepted.reset, &port.service).await;
                     drop(accepted);
                 }),
                 // The mode has just changed, and this listener is being closed.
@@ -142,7 +146,7 @@ impl Listener {
     }
 }
 
-async fn serve_grpc(stream: TcpStream, accepted: Accepted, port: PortFrontend) {
+async fn serve_grpc(stream: ResettingStream, accepted: Accepted, port: PortFrontend) {
     let detected = timeout(HANDSHAKE_TIMEOUT, Preface::new(stream).detect_version());
     if let Some(Ok(Ok(stream))) = port.service.closed.run_until_cancelled(detected).await {
         client::serve(stream, accepted, Destination::Port { port, is_grpc: true }).await;

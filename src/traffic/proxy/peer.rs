@@ -21,8 +21,8 @@ use super::tunnel;
 use super::upstream::Upstream;
 use platformd_base::env::{self, Clock as _, SystemClock};
 use platformd_base::transport::{Io, PeerSecurity};
-use platformd_core::domain::{TaskId, Timestamp};
-use platformd_core::protocol::PeerKeys;
+use platformd_core::domain::{TaskId, Timestamp, fingerprint};
+use platformd_core::protocol::{Endpoint, PeerKeys};
 
 /// Protocol and version.
 const MAGIC: [u8; 4] = *b"PDP1";
@@ -66,8 +66,8 @@ pub async fn connect(upstream: &Upstream, port: u16, keys: &PeerKeyring) -> io::
     let mut failure = io::Error::other("the leader has sent no peer key");
     // The other proxy may not have the current key yet.
     for key in keys.valid() {
-        let stream = upstream.connect().await?;
-        match timeout(HANDSHAKE_TIMEOUT, call(stream, key, &upstream.endpoint.task, port)).await? {
+        let stream = upstream.connect().await?.for_tunnel();
+        match timeout(HANDSHAKE_TIMEOUT, call(stream, key, &upstream.endpoint, port)).await? {
             Ok(Some(stream)) => return Ok(stream),
             Ok(None) => return Err(io::ErrorKind::ConnectionRefused.into()),
             Err(error) => {
@@ -82,12 +82,13 @@ pub async fn connect(upstream: &Upstream, port: u16, keys: &PeerKeyring) -> io::
 async fn call(
     mut stream: InstanceStream,
     key: &PeerSecurity,
-    task: &TaskId,
+    peer: &Endpoint,
     port: u16,
 ) -> io::Result<Option<Box<dyn Io>>> {
     stream.write_all(&[MAGIC.as_slice(), &key.id].concat()).await?;
-    let mut stream = key.connect(stream).await?;
-    let task = task.as_str().as_bytes();
+    let mut stream =
+        key.connect(fingerprint(format!("{}:{}", peer.host, peer.port).as_str()), stream).await?;
+    let task = peer.task.as_str().as_bytes();
     let length = u16::try_from(task.len()).map_err(io::Error::other)?;
     stream.write_all(&[&port.to_be_bytes(), &length.to_be_bytes(), task].concat()).await?;
     stream.flush().await?;
@@ -135,7 +136,7 @@ async fn answer(
     projects: &Projects,
     handshake: OwnedSemaphorePermit,
 ) -> io::Result<(Box<dyn Io>, InstanceStream)> {
-    let mut stream = InstanceStream::new(stream, Arc::default())?;
+    let mut stream = InstanceStream::new(stream, Arc::default())?.for_tunnel();
     let mut greeting = [0; MAGIC.len() + 32];
     stream.read_exact(&mut greeting).await?;
     let id = greeting.strip_prefix(&MAGIC);

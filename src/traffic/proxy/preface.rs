@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use ppp::{PartialResult as _, v1, v2};
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
 
+use super::reset::ResettingStream;
 use platformd_base::transport::{AcceptedStream, Io, NamedHost};
 
 /// Source: RFC 9113, section 3.4. No request of HTTP/1 starts like this.
@@ -23,7 +23,7 @@ const HELLO_BYTES_MAX: usize = 16 << 10;
 
 /// A new connection, and what has been read from it.
 pub struct Preface {
-    stream: TcpStream,
+    stream: ResettingStream,
     received: Vec<u8>,
 }
 
@@ -39,7 +39,7 @@ pub enum ProxyHeader {
 }
 
 impl Preface {
-    pub fn new(stream: TcpStream) -> Self {
+    pub fn new(stream: ResettingStream) -> Self {
         Self { stream, received: Vec::new() }
     }
 
@@ -105,7 +105,7 @@ impl Preface {
         if self.received.is_empty() {
             return Box::new(self.stream);
         }
-        let (reader, writer) = self.stream.into_split();
+        let (reader, writer) = tokio::io::split(self.stream);
         Box::new(tokio::io::join(Cursor::new(self.received).chain(reader), writer))
     }
 

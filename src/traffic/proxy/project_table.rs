@@ -1,6 +1,7 @@
 //! The apps of projects as the main thread sees them: applies the agent's changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
@@ -10,7 +11,7 @@ use super::peer::PeerKeyring;
 use super::projects::{ProjectRoutes, RoutedApp};
 use super::upstream::Upstream;
 use platformd_core::domain::{AppId, TaskId};
-use platformd_core::protocol::{Endpoint, ProjectApp, ProjectChanges};
+use platformd_core::protocol::{Endpoint, ProjectApp, ProjectChanges, ProjectTask};
 
 /// Takes the place of the service port for an instance that is reached by name.
 const NO_SERVICE_PORT: u16 = 0;
@@ -81,6 +82,22 @@ impl ProjectRoutes {
     }
 }
 
+impl RoutedApp {
+    /// The instance with this address of its own, even if the app's name does not lead to it.
+    pub fn instance_at(&self, address: Ipv4Addr) -> Option<Arc<Upstream>> {
+        let has_address =
+            |it: &&ProjectTask| it.task.parts().is_some_and(|(id, _)| id.project_address() == address);
+        let task = self.routes.tasks.iter().find(has_address)?;
+        let unlisted = || Arc::new(Upstream::new(NO_SERVICE_PORT, peer_endpoint(task), 0, Arc::default()));
+        Some(self.upstreams.get(&task.task).map_or_else(unlisted, Arc::clone))
+    }
+}
+
+fn peer_endpoint(task: &ProjectTask) -> Endpoint {
+    let (port, weight) = (task.peer_port.unwrap_or(0), task.weight.unwrap_or(0).min(1));
+    Endpoint { task: task.task.clone(), host: task.host.clone(), port, weight }
+}
+
 /// Takes the instances that stay from `known`.
 fn routed_app(
     routes: ProjectApp,
@@ -89,8 +106,7 @@ fn routed_app(
 ) -> RoutedApp {
     let (mut upstreams, mut weighted) = (BTreeMap::new(), Vec::new());
     for (task, weight) in routes.tasks.iter().filter_map(|task| Some((task, task.weight?))) {
-        let (host, port) = (task.host.clone(), task.peer_port.unwrap_or(0));
-        let endpoint = Endpoint { task: task.task.clone(), host, port, weight: weight.min(1) };
+        let endpoint = peer_endpoint(task);
         let is_same = known.get(&task.task).is_some_and(|it| it.endpoint == endpoint);
         let upstream = is_same.then(|| known.remove(&task.task)).flatten();
         let upstream = upstream

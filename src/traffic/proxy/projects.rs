@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
@@ -18,11 +17,12 @@ use tokio::time::{Instant, timeout};
 use super::balancer::Balancer;
 use super::instance_stream::InstanceStream;
 use super::peer::{self, PeerKeyring};
+use super::reset::ResettingStream;
 use super::service::pause_for_instance;
 use super::tunnel;
 use super::upstream::{CONNECT_TIMEOUT, OpenRequest, Upstream};
 use super::workers::{KEEPALIVE_TIME, Shared, Workers};
-use crate::dns::ProjectNetworks;
+use crate::dns::{ProjectName, ProjectNetworks};
 use platformd_base::transport::Io;
 use platformd_core::domain::{AppId, PROJECT_ADDRESSES, TaskId};
 use platformd_core::protocol::{ContainerNetwork, ProjectApp};
@@ -60,7 +60,7 @@ pub struct RoutedApp {
 }
 
 impl ProjectRoutes {
-    fn apps_in(&self, network: ContainerNetwork) -> impl Iterator<Item = &RoutedApp> {
+    pub fn apps_in(&self, network: ContainerNetwork) -> impl Iterator<Item = &RoutedApp> {
         self.networks
             .get(&network)
             .and_then(|project| self.apps.get(project))
@@ -115,7 +115,11 @@ impl Projects {
         let address = *self.read().tasks.get(task)?;
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await;
         let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        Some(connected.and_then(|stream| InstanceStream::new(stream, Arc::default())))
+        Some(
+            connected
+                .and_then(|stream| InstanceStream::new(stream, Arc::default()))
+                .map(InstanceStream::for_tunnel),
+        )
     }
 
     async fn forward(&self, client: TcpStream, network: ContainerNetwork, destination: SocketAddrV4) {
@@ -124,10 +128,11 @@ impl Projects {
             sockopt::set_socket_keepalive(&client, true),
             sockopt::set_tcp_keepidle(&client, KEEPALIVE_TIME),
         );
-        match self.connect(network, destination).await {
-            Some((instance, _open)) => tunnel::copy(client, instance).await,
-            // A reset is the closest thing to a refusal.
-            None => drop(sockopt::set_socket_linger(&client, Some(Duration::ZERO))),
+        // Without an instance, a reset is the closest thing to a refusal.
+        let mut client = ResettingStream::new(client);
+        client.arm();
+        if let Some((instance, _open)) = self.connect(network, destination).await {
+            tunnel::copy(client, instance).await;
         }
     }
 
@@ -142,10 +147,18 @@ impl Projects {
             let (app, chosen) = {
                 let routes = self.read();
                 let app = routes.apps_in(network).find(|app| app.address == *destination.ip());
-                if app.is_none() && routes.has_table {
-                    return None;
+                let found = app.map(|app| (app, app.balancer.choose(&tried).and_then(|it| it.begin())));
+                let found = found.or_else(|| {
+                    let (app, instance) = routes
+                        .apps_in(network)
+                        .find_map(|app| Some((app, app.instance_at(*destination.ip())?)))?;
+                    Some((app, instance.begin().filter(|_| tried.is_empty())))
+                });
+                match found {
+                    Some((app, chosen)) => (Some(app.routes.app.clone()), chosen),
+                    None if routes.has_table => return None,
+                    None => (None, None),
                 }
-                (app.map(|it| it.routes.app.clone()), app.and_then(|it| it.balancer.choose(&tried)?.begin()))
             };
             let Some(request) = chosen else {
                 if !pause_for_instance(started_at).await {
@@ -175,11 +188,8 @@ impl Projects {
 }
 
 impl ProjectNetworks for Projects {
-    fn addresses(&self, network: ContainerNetwork, name: &str) -> Option<Vec<Ipv4Addr>> {
-        let routes = self.read();
-        let named = routes.apps_in(network).filter(|app| app.routes.names.iter().any(|it| it == name));
-        let is_known = routes.has_table || !routes.networks.contains_key(&network);
-        is_known.then(|| named.map(|app| app.address).collect())
+    fn look_up(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> ProjectName {
+        self.read().look_up(network, client, name)
     }
 
     fn intercept(self: Arc<Self>, network: ContainerNetwork, stream: TcpStream) -> Option<TcpStream> {

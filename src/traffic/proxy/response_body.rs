@@ -90,6 +90,10 @@ impl Content {
         response
     }
 
+    pub fn has_length(&self) -> bool {
+        self.body.size_hint().exact().is_some()
+    }
+
     fn end(&mut self, result: RequestResult) {
         if let Some(tally) = &mut self.tally {
             tally.end(result);

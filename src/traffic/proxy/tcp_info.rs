@@ -1,8 +1,6 @@
 //! The kernel's state of a TCP connection.
 
-use std::os::fd::AsRawFd as _;
-
-use tokio::net::TcpStream;
+use std::os::fd::AsRawFd;
 
 /// The start of `struct tcp_info`. Source: `include/uapi/linux/tcp.h`; fields are only ever appended.
 #[derive(Default)]
@@ -28,7 +26,7 @@ const _: () = assert!(size_of::<TcpInfo>() == 148);
 
 impl TcpInfo {
     #[expect(unsafe_code, reason = "rustix has no wrapper for TCP_INFO")]
-    pub fn of(stream: &TcpStream) -> Option<Self> {
+    pub fn of(stream: &impl AsRawFd) -> Option<Self> {
         let mut info = Self::default();
         let mut length = libc::socklen_t::try_from(size_of::<Self>()).ok()?;
         let (fd, target) = (stream.as_raw_fd(), (&raw mut info).cast());
