@@ -159,6 +159,8 @@ problem_codes! {
     /// The release of the brake starts or stops tasks of the app.
     AppDiffers = "app_differs",
     ServicePortClosed = "service_port_closed",
+    /// A part of a project is on a host without an instance of an app that declares a UDP port.
+    UdpPortUnreachable = "udp_port_unreachable",
     HostNotServed = "host_not_served",
     /// The certificate of a host name expires soon, or has expired.
     CertificateExpiring = "certificate_expiring",

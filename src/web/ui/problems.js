@@ -27,6 +27,7 @@ const LOOKS = {
   app_pending: ['pending', 'has pending instances'],
   upgrade_rolled_back: ['warning', 'could not be upgraded'],
   upgrade_paused: ['warning', 'has a paused upgrade'],
+  udp_port_unreachable: ['warning', 'gets no UDP from other hosts'],
   app_on_one_host: ['warning', 'runs on one host only'],
 };
 const ORDER = Object.keys(LOOKS);

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::draft::Draft;
 use super::field::Field;
 use super::mounts::is_external;
-use platformd_core::domain::AppId;
+use platformd_core::domain::{AppId, RunSpec};
 
 const NETWORK_KEYS: &str =
     "attachable driver driver_opts enable_ipv4 enable_ipv6 external internal ipam labels name";
@@ -40,8 +40,8 @@ pub(super) fn check_networks(root: Field, services: &[Field]) {
         if network.get("enable_ipv6").flag() || network.get("enable_ipv4").optional_flag() == Some(false) {
             network.warn("services reach each other over IPv4 only");
         }
-        network.get("driver_opts").warn_if_set("has no effect; traffic between hosts is always encrypted");
-        network.get("ipam").warn_if_set("has no effect; Docker chooses the addresses on each agent");
+        network.get("driver_opts").warn_if_set("has no effect; the network takes the MTU of each machine, and traffic between hosts is always encrypted");
+        network.get("ipam").warn_if_set("has no effect; Docker chooses the addresses on each agent, from default-address-pools in its daemon.json");
     }
 }
 
@@ -112,6 +112,13 @@ impl Draft<'_> {
             service
                 .get("dns")
                 .refuse_if_set("the names of services would not resolve; set the name servers on the agents");
+        }
+        let exposed = service.get("expose").texts();
+        // Of a range, the first port stands for all.
+        let udp: Vec<&str> =
+            exposed.iter().filter_map(|it| it.strip_suffix("/udp")?.split('-').next()).collect();
+        if !udp.is_empty() && !mode.is("host") {
+            self.insert("/labels", RunSpec::UDP_PORTS_LABEL, udp.join(","), service.get("expose"));
         }
         for server in service.get("dns").items().into_iter().filter(|_| mode.is("host")) {
             self.parameter("dns", server.text().unwrap_or_default(), server);

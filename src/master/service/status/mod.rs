@@ -14,6 +14,7 @@ mod notices;
 mod removed_agents;
 mod settings;
 mod stored_images;
+mod udp_ports;
 mod volume_backups;
 
 use std::collections::BTreeMap;
@@ -229,6 +230,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
         Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
     };
     problems.extend(hosts.into_iter().map(of_host));
+    problems.extend(udp_ports::problems(state));
     problems.extend(error_rates::problems(state, &facts.request_errors));
     problems.extend(notices::certificates(&facts.whole_state, state, now));
     problems.extend(notices::wrong_clocks(facts.clocks.clone()));

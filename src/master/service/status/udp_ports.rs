@@ -1,0 +1,44 @@
+//! UDP ports that a part of their project cannot reach, because only TCP passes between hosts.
+
+use std::collections::BTreeSet;
+
+use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
+use platformd_core::domain::{AgentInfo, AppId, Level};
+use platformd_core::state::ClusterState;
+
+const PROBLEMS_MAX: usize = 20;
+
+pub(super) fn problems(state: &ClusterState) -> Vec<Problem> {
+    state.apps.iter().filter_map(|(app, _)| problem(state, app)).take(PROBLEMS_MAX).collect()
+}
+
+fn problem(state: &ClusterState, app: &AppId) -> Option<Problem> {
+    let spec = |app: &AppId| state.current(app).map(|it| &it.spec).filter(|it| it.is_on_project_network());
+    let port = spec(app)?.udp_ports().pop_first()?;
+    // Agents without a peer port share one host.
+    let host = |agent: &AgentInfo| agent.projects.peer_port.map(|_| agent.id.clone());
+    let served = Some(agents(state, app).map(host).collect::<BTreeSet<_>>()).filter(|it| !it.is_empty())?;
+    let is_client = |other: &&AppId| *other != app && other.parent() == app.parent() && spec(other).is_some();
+    let clients = state.apps_in_group(app.parent()).filter(is_client);
+    clients.flat_map(|client| agents(state, client).map(move |it| (client, it))).find_map(
+        |(client, agent)| {
+            let reason = if !served.contains(&host(agent)) {
+                "only TCP passes between hosts; keep both on one host with a constraint"
+            } else if agent.level < Level::V0_4 {
+                "that agent is of an earlier release; upgrade it"
+            } else {
+                return None;
+            };
+            let message =
+                format!("{client} on {} cannot reach its UDP port {port} by name: {reason}", agent.hostname);
+            Some(Problem::new(ProblemCode::UdpPortUnreachable, Subject::App(app.to_string()), message))
+        },
+    )
+}
+
+fn agents<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<Item = &'a AgentInfo> {
+    let tasks = state.app_instances(app).filter_map(|row| row.task.as_ref());
+    let tasks =
+        tasks.filter(|task| task.is_live() && !task.is_stopping() && task.unreachable_since.is_none());
+    tasks.filter_map(|task| Some(&*state.agents.get(&task.agent)?.info))
+}
