@@ -73,7 +73,7 @@ pub use self::log_sink::{LogSink, LogTarget};
 #[cfg(not(feature = "sim"))]
 pub use self::proxy::{
     FirewallRules, NO_PROXY_PROBLEM, ProxyClient, ProxySettings, RunningProxy, delete_firewall,
-    is_proxy_running, stop_proxy, stored_peer_port,
+    is_proxy_running, stop_proxy, stored_direct_obstacle, stored_peer_port,
 };
 pub use self::routes::{FromMaster, MetricsPage, router};
 #[cfg(not(feature = "sim"))]

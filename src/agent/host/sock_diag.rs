@@ -4,6 +4,7 @@
 //! sock_diag(7).
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -27,6 +28,11 @@ const PARTS_MAX: usize = 100_000;
 /// # Errors
 /// If the kernel does not support or permit the query.
 pub(crate) fn local_ports(is_v6: bool, protocol: u8, states: StateFlags) -> io::Result<Vec<u16>> {
+    Ok(sockets(is_v6, protocol, states)?.into_iter().map(|(port, _)| port).collect())
+}
+
+/// Like [`local_ports`], each with the remote address.
+pub(crate) fn sockets(is_v6: bool, protocol: u8, states: StateFlags) -> io::Result<Vec<(u16, IpAddr)>> {
     let socket = open_socket()?;
     set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
     send(&socket, &request(is_v6, protocol, states), SendFlags::empty())?;
@@ -61,12 +67,13 @@ fn request(is_v6: bool, protocol: u8, states: StateFlags) -> Vec<u8> {
 }
 
 /// Adds the ports in one part of the response. Returns whether it was the last part.
-fn read_part(mut part: &[u8], ports: &mut Vec<u16>) -> io::Result<bool> {
+fn read_part(mut part: &[u8], ports: &mut Vec<(u16, IpAddr)>) -> io::Result<bool> {
     while !part.is_empty() {
         let message = NetlinkMessage::<SockDiagMessage>::deserialize(part).map_err(io::Error::other)?;
         match message.payload {
             NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => {
-                ports.push(found.header.socket_id.source_port);
+                let id = &found.header.socket_id;
+                ports.push((id.source_port, id.destination_address.to_canonical()));
             }
             NetlinkPayload::Done(_) => return Ok(true),
             NetlinkPayload::Error(error) => return Err(error.to_io()),

@@ -6,6 +6,9 @@
 //! The engine forwards published ports in the kernel, past the proxy. The table filters before that, and stays while the
 //! agent is down.
 
+mod direct;
+mod reload;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -24,9 +27,12 @@ use tokio::process::Command;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::ResolverClient;
+use self::direct::DirectState;
+pub use self::direct::stored_direct_obstacle;
 use super::project_rules::{ClosedPorts, ProjectPorts, ProjectRules, project_bridge};
+use super::{ResolverClient, netlink};
 use crate::{PortsAndAddresses, PrivatePorts};
+use platformd_base::env;
 use platformd_base::env::bridges::{attached_networks, container_bridges};
 use platformd_core::domain::fingerprint;
 
@@ -34,8 +40,10 @@ use platformd_core::domain::fingerprint;
 const MARKER_FILE: &str = "proxy.firewall";
 /// Exists while the cluster guards assigned ports, so that an agent that restarts without a leader does not open them.
 const GUARD_FILE: &str = "proxy.guard";
-/// How often names are resolved and the table is written again, in case it was deleted.
+/// How often names are resolved and the table is written again, in case another program has changed it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after a failure to write the routes of projects.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for `nft`, and for all names together.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS: usize = 16;
@@ -129,7 +137,13 @@ pub async fn delete_firewall(dir: &Path) -> io::Result<()> {
     let marker = dir.join(MARKER_FILE);
     let Ok(table) = std::fs::read_to_string(&marker) else { return Ok(()) };
     run_nft(&[], &FirewallRules::default().script(&table)).await?;
+    let _may_be_absent = netlink::set_blackhole(route_metric(&table), false);
     std::fs::remove_file(marker)
+}
+
+/// Each agent of a machine has its own blackhole route. Its metric is the end of the table's name.
+fn route_metric(table: &str) -> u32 {
+    table.get(table.len().saturating_sub(7)..).and_then(|end| u32::from_str_radix(end, 16).ok()).unwrap_or(0)
 }
 
 pub(super) struct Firewall {
@@ -145,6 +159,8 @@ pub(super) struct Firewall {
     /// The rules in the kernel. Held while `nft` runs, so that older rules cannot replace newer ones.
     written: tokio::sync::Mutex<Option<FirewallRules>>,
     changed: Notify,
+    apps_changed: Notify,
+    container_started: Notify,
 }
 
 #[derive(Default)]
@@ -161,6 +177,8 @@ struct FirewallState {
     guards_ports: bool,
     /// Of the latest attempt to write the table.
     error: Option<String>,
+    direct: DirectState,
+    lacks_engine_rules: bool,
 }
 
 impl Firewall {
@@ -181,6 +199,8 @@ impl Firewall {
             state,
             written: Default::default(),
             changed: Notify::new(),
+            apps_changed: Notify::new(),
+            container_started: Notify::new(),
         }
     }
 
@@ -220,16 +240,20 @@ impl Firewall {
         let projects = ProjectRules { bridges, ..ProjectRules::default() };
         run_nft(&["--check"], &FirewallRules { projects, ..FirewallRules::default() }.script(&self.table))
             .await
+            .map(drop)
     }
 
     pub(super) fn project_problem(&self) -> Option<String> {
-        let error = self.state().error.clone()?;
-        (self.rules()?.0.projects.closed != ClosedPorts::default()).then(|| {
-            format!(
-                "its containers can reach the private ports of other projects: {error}; install nftables, and run the \
-                 agent as root"
-            )
-        })
+        let Some(error) = self.state().error.clone() else { return self.engine_problem() };
+        let projects = self.rules()?.0.projects;
+        let effect = if projects.closed != ClosedPorts::default() {
+            "can reach the private ports of other projects"
+        } else if !projects.bridges.is_empty() {
+            "may not reach each other"
+        } else {
+            return None;
+        };
+        Some(format!("its containers {effect}: {error}; install nftables, and run the agent as root"))
     }
 
     pub(super) fn problem(&self) -> Option<String> {
@@ -242,6 +266,7 @@ impl Firewall {
 
     /// Keeps the table up to date.
     pub(super) async fn run(&self) -> Infallible {
+        self.wait_for_apps().await;
         let mut resolved = BTreeMap::new();
         let mut refresh_at = Instant::now();
         loop {
@@ -257,15 +282,18 @@ impl Firewall {
             }
             if is_due {
                 (*self.written.lock().await, refresh_at) = (None, Instant::now() + REFRESH_INTERVAL);
+                self.state().direct.support.take_if(|support| support.is_err());
             }
-            let _logged = self.write().await;
-            let _is_due = timeout_at(refresh_at, self.changed.notified()).await;
+            let must_retry = self.write().await.is_err() && self.has_projects();
+            let next_at = if must_retry { Instant::now() + RETRY_DELAY } else { refresh_at };
+            let _is_due = timeout_at(next_at, self.changed.notified()).await;
         }
     }
 
     /// Writes the current rules to the kernel, unless it has them.
     pub(super) async fn write(&self) -> io::Result<()> {
         let mut written = self.written.lock().await;
+        self.check_direct_support().await;
         let Some((rules, guards_ports)) = self.rules() else { return Ok(()) };
         if guards_ports != self.guard_file.exists() {
             let file = &self.guard_file;
@@ -287,7 +315,7 @@ impl Firewall {
 
     /// Also returns whether assigned ports are guarded.
     fn rules(&self) -> Option<(FirewallRules, bool)> {
-        let state = self.state();
+        let mut state = self.state();
         let PrivatePorts { always: mut private, if_guarded } = state.ports.clone()?;
         if state.guards_ports {
             private.host_ports.extend(if_guarded.host_ports);
@@ -297,7 +325,8 @@ impl Firewall {
         let served =
             served.filter_map(|it| Ipv4Net::new(it.gateway, it.prefix_length).ok().map(|it| it.trunc()));
         let networks = container_bridges().into_iter().map(|(_, network)| network).chain(served).collect();
-        let projects = self.project_rules(&state, &networks);
+        let direct = self.direct_routes(&mut state.direct);
+        let projects = ProjectRules { direct, ..self.project_rules(&state, &networks) };
         Some((
             FirewallRules { private, trusted: state.trusted.clone(), networks, projects },
             state.guards_ports,
@@ -307,7 +336,7 @@ impl Firewall {
     /// `networks` are those of all containers on this host.
     fn project_rules(&self, state: &FirewallState, networks: &BTreeSet<Ipv4Net>) -> ProjectRules {
         let (projects, local_tasks) = self.resolver.projects();
-        let bridges = projects.iter().map(|it| (project_bridge(&self.dir, it), ClosedPorts::default()));
+        let bridges = projects.keys().map(|it| (project_bridge(&self.dir, it), ClosedPorts::default()));
         let mut rules = ProjectRules { bridges: bridges.collect(), ..ProjectRules::default() };
         if !self.publishes_ports || networks.is_empty() {
             return rules;
@@ -322,7 +351,7 @@ impl Firewall {
         };
         for (project, ProjectPorts { service_ports, tasks }) in all {
             let own = projects
-                .contains(project)
+                .contains_key(project)
                 .then(|| rules.bridges.get_mut(&project_bridge(&self.dir, project)));
             for closed in own.flatten().into_iter().chain([&mut rules.closed]) {
                 closed.service_ports.extend(service_ports);
@@ -332,7 +361,7 @@ impl Firewall {
                     }
                     closed
                         .local_ports
-                        .extend(task.private_ports.iter().filter(|_| local_tasks.contains(&task.task)));
+                        .extend(task.private_ports.iter().filter(|_| local_tasks.contains_key(&task.task)));
                 }
             }
         }
@@ -356,11 +385,13 @@ impl Firewall {
         if !is_marked {
             std::fs::write(&self.marker, &self.table)?;
         }
+        let (metric, projects) = (route_metric(&self.table), rules.projects.clone());
+        let prepared = env::blocking(move || direct::prepare_bridges(metric, &projects)).await;
         let result = run_nft(&[], &rules.script(&self.table)).await;
         if (result.is_ok() && rules.is_empty()) || (result.is_err() && !is_marked) {
             std::fs::remove_file(&self.marker)?;
         }
-        result
+        result.and(prepared)
     }
 }
 
@@ -392,13 +423,13 @@ async fn resolve(hosts: Vec<String>, resolved: &mut BTreeMap<String, Vec<IpNet>>
     let _may_be_incomplete = timeout(TIMEOUT, all).await;
 }
 
-async fn run_nft(options: &[&str], script: &str) -> io::Result<()> {
+async fn run_nft(options: &[&str], script: &str) -> io::Result<String> {
     let mut command = Command::new("nft");
     command
         .args(options)
         .args(["-f", "-"])
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let spawned = command.kill_on_drop(true).spawn();
     let mut process = spawned.map_err(|error| io::Error::other(format!("cannot run nft: {error}")))?;
@@ -410,7 +441,7 @@ async fn run_nft(options: &[&str], script: &str) -> io::Result<()> {
     };
     let output = timeout(TIMEOUT, output).await??;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!("nft failed: {}", errors.lines().next().unwrap_or("no message"))))

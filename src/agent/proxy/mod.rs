@@ -3,8 +3,11 @@
 //! The agent finds the proxy of an earlier run by its socket. If the proxy ends, the agent starts another one, which
 //! gets the current routing table.
 
+mod container_sockets;
+mod direct_routes;
 mod firewall;
 mod ingress;
+mod netlink;
 mod project_networks;
 mod project_rules;
 mod project_state;
@@ -30,8 +33,10 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
+pub use self::container_sockets::in_namespace;
 use self::firewall::Firewall;
-pub use self::firewall::{FirewallRules, delete_firewall};
+pub use self::firewall::{FirewallRules, delete_firewall, stored_direct_obstacle};
+pub use self::netlink::default_route_mtu;
 pub use self::project_networks::{NO_PROXY_PROBLEM, ProjectNetworks, stored_peer_port};
 pub use self::project_rules::project_bridge;
 use self::recent_traffic::TrafficHistory;
@@ -43,6 +48,7 @@ use platformd_base::env;
 use platformd_base::env::process_identity::{self, ProcessIdentity};
 use platformd_base::telemetry::{SampledHistogram, Samples, metrics};
 use platformd_base::transport::Connection;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
 use platformd_core::protocol::{
     ProxyReport, RecentTraffic, RequestResult, RequestTotals, Routes, RoutesApplied, Traffic, resolver_socket,
@@ -229,7 +235,10 @@ impl ProxyClient {
         // Locked until the report is published, so that an older report cannot replace it.
         let mut table = self.table();
         change(&mut table);
-        let report = table.report();
+        let mut report = table.report();
+        report.busy.extend(self.firewall.busy_tasks());
+        report.busy.order();
+        report.busy.dedup();
         self.report.send_if_modified(|current| {
             let is_changed = *current != report;
             *current = report;
@@ -238,7 +247,15 @@ impl ProxyClient {
     }
 
     async fn run(self: Arc<Self>) {
-        tokio::join!(self.supervise(), self.firewall.run());
+        let firewall = &self.firewall;
+        let drains = firewall.watch_drains(|| self.update(|_| ()));
+        tokio::join!(
+            self.supervise(),
+            firewall.run(),
+            firewall.watch_ruleset(),
+            firewall.watch_bridges(),
+            drains
+        );
     }
 
     async fn supervise(&self) {
@@ -375,6 +392,10 @@ impl ProxyClient {
         loop {
             let message = self.table().next_message();
             if let Some(message) = message {
+                if !message.ingress.projects.is_empty() {
+                    // The proxy's report must mean that the kernel has these routes, too.
+                    let _logged = self.firewall.write().await;
+                }
                 match timeout(RESPONSE_TIMEOUT, sender.send(&message)).await {
                     Ok(Ok(())) => {
                         response_deadline.get_or_insert_with(|| Instant::now() + RESPONSE_TIMEOUT);
@@ -412,11 +433,17 @@ impl ProxyClient {
             services = routes.services.len(),
             "serving the stored routes until a leader sends others"
         );
-        table.merge(routes);
-        self.update_firewall(&table, true);
+        self.merge(&mut table, routes);
     }
 
-    fn update_firewall(&self, table: &RouteTable, has_hosts: bool) {
+    /// Passes routes to the table and the firewall.
+    fn merge(&self, table: &mut RouteTable, routes: Routes) {
+        let (has_hosts, has_apps) =
+            (routes.ingress.cluster_hosts.is_some(), !routes.ingress.projects.is_empty());
+        table.merge(routes);
+        if has_apps {
+            self.firewall.set_apps(table.project_apps());
+        }
         if !self.settings.publishes_ports {
             return;
         }
@@ -449,9 +476,7 @@ impl ProxyClient {
 
 impl HostProxy for ProxyClient {
     fn update_routes(&self, routes: Routes) {
-        let has_hosts = routes.ingress.cluster_hosts.is_some();
-        self.update(|table| table.merge(routes));
-        self.update_firewall(&self.table(), has_hosts);
+        self.update(|table| self.merge(table, routes));
         self.changed.notify_one();
     }
 

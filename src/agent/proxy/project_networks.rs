@@ -11,7 +11,7 @@ use tokio::sync::OnceCell;
 use super::firewall::Firewall;
 use super::{ResolverClient, is_proxy_running};
 use platformd_base::env;
-use platformd_core::domain::{ProjectSupport, condition_message, fingerprint};
+use platformd_core::domain::{ProjectSupport, TaskId, condition_message, fingerprint};
 use platformd_core::protocol::{ContainerNetwork, RESOLVER_PORT};
 
 const PEER_PORT_FILE: &str = "proxy.peer-port";
@@ -122,10 +122,15 @@ impl ProjectNetworks {
 
     /// Call it before the networks of the other projects are removed.
     pub async fn retain(&self, is_used: impl Fn(&str) -> bool) {
-        for project in self.resolver.projects().0.iter().filter(|project| !is_used(project)) {
+        for project in self.resolver.projects().0.keys().filter(|project| !is_used(project)) {
             self.resolver.close_project(project).await;
             self.firewall.notify_changed();
         }
+    }
+
+    /// `path` is that of the network namespace of the task's container.
+    pub fn set_namespace(&self, task: &TaskId, path: String) {
+        self.firewall.set_namespace(task, path);
     }
 
     pub(super) fn set_peer_problem(&self, problem: Option<String>) {

@@ -8,9 +8,16 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
 
+use tokio::time::Instant;
+
+use super::direct_routes::{DirectRoute, DirectRoutes, Target, TcpPath};
 use platformd_base::env::bridges::PROJECT_BRIDGE_PREFIX;
 use platformd_core::domain::PROJECT_ADDRESSES;
 use platformd_core::protocol::{ProjectTask, RESOLVER_PORT};
+
+/// Packets are redirected to this port of the gateway in order to be refused. Older kernels cannot refuse them before routing,
+/// where the blackhole route discards them.
+const REFUSAL_PORT: u16 = 9;
 
 /// The name of a project's network on this host, and of its bridge. `dir` is the directory of the proxy.
 pub fn project_bridge(dir: &Path, project: &str) -> String {
@@ -40,6 +47,17 @@ pub struct ProjectRules {
     pub machines: BTreeSet<IpAddr>,
     /// The other bridges of containers on this host.
     pub other_bridges: BTreeSet<String>,
+    /// `None` if the kernel lacks what they need.
+    pub direct: Option<DirectRoutes>,
+}
+
+/// The rules for direct routes, by chain.
+#[derive(Default)]
+struct DirectRules {
+    zones: Vec<String>,
+    redirect: Vec<String>,
+    forward: Vec<String>,
+    refusals: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +98,11 @@ impl ProjectRules {
     /// Commands for `nft -f`. `table` includes the family.
     pub(super) fn script(&self, table: &str) -> String {
         let mut script = String::new();
+        let DirectRules { zones, mut redirect, mut forward, refusals } = self
+            .direct
+            .as_ref()
+            .map(|routes| self.direct_rules(routes, table, &mut script))
+            .unwrap_or_default();
         // A chain without rules is deleted, so that a host without projects needs no support for NAT.
         let mut chain = |name: &str, hook: &str, rules: Vec<String>| {
             let _ = writeln!(
@@ -93,7 +116,6 @@ impl ProjectRules {
                 let _ = writeln!(script, "add rule {table} {name} {rule}");
             }
         };
-        let (mut redirect, mut forward) = (Vec::new(), Vec::new());
         for bridge in self.bridges.keys() {
             let by_name = format!("iifname \"{bridge}\" ip daddr {PROJECT_ADDRESSES}");
             redirect.push(format!("{by_name} meta l4proto tcp redirect to :{RESOLVER_PORT}"));
@@ -102,13 +124,70 @@ impl ProjectRules {
             let from_outside = format!("oifname \"{bridge}\" iifname != \"{bridge}\"");
             forward.push(format!("{from_outside} ct state new ct status & dnat == 0 drop"));
         }
-        // Before the engine changes the destination (-100).
+        // Before connection tracking (-200).
+        chain("project_zones", "type filter hook prerouting priority -300", zones);
+        chain("project_refusals", "type filter hook input priority -10", refusals);
+        // Before the engine changes the destination (-100). Release 0.3.0 rewrites this chain, so a downgrade leaves no route.
         chain("project_names", "type nat hook prerouting priority -110", redirect);
         chain("project_bridges", "type filter hook forward priority -10", forward);
         if !self.keeps_closed {
             chain("project_ports", "type filter hook prerouting priority -140", self.isolation());
         }
         script
+    }
+
+    /// Adds the objects that the rules refer to to `script`.
+    fn direct_rules(&self, routes: &DirectRoutes, table: &str, script: &mut String) -> DirectRules {
+        // By default, the kernel forgets a connection a minute after one side has stopped sending.
+        let policy = "protocol tcp; l3proto ip; policy = { close_wait: 3600, fin_wait: 3600 };";
+        let _ = writeln!(script, "add ct timeout {table} half_closed {{ {policy} }}");
+        let _ = writeln!(script, "add set {table} starting {{ type ipv4_addr; flags timeout; }}");
+        let _ = writeln!(script, "flush set {table} starting");
+        let was_by_name = format!("ct original ip daddr {PROJECT_ADDRESSES}");
+        let is_refusal = "tcp flags & rst == rst tcp sequence 0 ct direction reply";
+        let mut rules = DirectRules {
+            zones: vec!["meta l4proto tcp accept".to_owned()],
+            redirect: vec![format!(
+                "ip daddr {PROJECT_ADDRESSES} meta l4proto tcp ct timeout set \"half_closed\""
+            )],
+            forward: vec![
+                format!("{is_refusal} ip saddr @starting {was_by_name} drop"),
+                "ct state established accept".to_owned(),
+            ],
+            refusals: vec![format!("th dport {REFUSAL_PORT} {was_by_name} reject")],
+        };
+        for (app, DirectRoute { bridge, tcp, target }) in routes {
+            let to_app = format!("iifname \"{bridge}\" ip daddr {}", app.project_address());
+            match tcp {
+                TcpPath::Wait => rules.redirect.push(format!("{to_app} drop")),
+                TcpPath::Refuse => {
+                    rules.redirect.push(format!("{to_app} meta l4proto tcp redirect to :{REFUSAL_PORT}"))
+                }
+                TcpPath::Target | TcpPath::Proxy => {}
+            }
+            let Some(Target { address, starting_until, .. }) = target else { continue };
+            let protocols = if *tcp == TcpPath::Target { "" } else { "meta l4proto != tcp" };
+            // A container that is sent to itself would get no reply.
+            rules.redirect.push(format!("{to_app} ip saddr != {address} {protocols} dnat ip to {address}"));
+            // Another zone for each target, or a steady sender would stay with the previous one.
+            rules.zones.push(format!("{to_app} ct original zone set {}", address.to_bits() & 0xffff));
+            if let millis @ 1.. = starting_until.saturating_duration_since(Instant::now()).as_millis() {
+                let _ = writeln!(
+                    script,
+                    "add element {table} starting {{ {address} timeout {}s }}",
+                    millis.div_ceil(1000)
+                );
+            }
+        }
+        for bridge in self.bridges.keys() {
+            let from = format!("iifname \"{bridge}\"");
+            rules.redirect.push(format!(
+                "{from} ip daddr {PROJECT_ADDRESSES} meta l4proto udp redirect to :{REFUSAL_PORT}"
+            ));
+            // Such a packet keeps the server's own address, and the client would reset the connection.
+            rules.forward.push(format!("{from} oifname \"{bridge}\" meta l4proto tcp ct state invalid drop"));
+        }
+        rules
     }
 
     fn isolation(&self) -> Vec<String> {

@@ -20,7 +20,7 @@ use crate::ProjectTasks;
 use crate::storage::checksummed_file;
 use platformd_base::env;
 use platformd_base::transport::Connection;
-use platformd_core::domain::{AgentId, TaskId};
+use platformd_core::domain::AgentId;
 use platformd_core::protocol::{
     CatalogChanges, ContainerNetwork, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
 };
@@ -183,10 +183,9 @@ impl ResolverClient {
     }
 
     /// The projects that have a network on this host, and their tasks.
-    pub(super) fn projects(&self) -> (BTreeSet<String>, BTreeSet<TaskId>) {
+    pub(super) fn projects(&self) -> (BTreeMap<String, ContainerNetwork>, ProjectTasks) {
         let state = self.state();
-        let tasks = state.project_tasks.values().flat_map(BTreeMap::keys);
-        (state.networks.projects.keys().cloned().collect(), tasks.cloned().collect())
+        (state.networks.projects.clone(), state.project_tasks.values().flat_map(Clone::clone).collect())
     }
 
     /// Whether the firewall blocks the network of a project.

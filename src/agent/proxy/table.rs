@@ -9,7 +9,7 @@ use crate::IngressSettings;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, PortRanges, TaskId, is_in_ingress_group};
 use platformd_core::protocol::{
-    ClosedPort, Fence, IngressChanges, IngressReport, Routes, RoutesApplied, ServiceRoutes,
+    ClosedPort, Fence, IngressChanges, IngressReport, ProjectApp, Routes, RoutesApplied, ServiceRoutes,
 };
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
@@ -80,6 +80,10 @@ impl RouteTable {
             }
         }
         Some(all)
+    }
+
+    pub(super) fn project_apps(&self) -> Vec<ProjectApp> {
+        self.projects.apps.values().cloned().collect()
     }
 
     /// Call it before [`Self::on_connected`].

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use super::{Check, Finding, Setup};
+use crate::agent::stored_direct_obstacle;
 use crate::domain::Address;
 use crate::env::process::owner_of_port;
 use crate::settings::{AgentSettings, MasterSettings, source_address};
@@ -29,6 +30,12 @@ pub(super) fn check(setup: &Setup) -> Vec<Finding> {
     findings.extend(addresses(setup));
     findings.extend(setup.configured_master().map(encryption));
     findings.extend(setup.agent.iter().map(|agent| dns(agent, is_set_up)));
+    findings.extend(setup.agent.iter().filter_map(|agent| stored_direct_obstacle(&agent.data_dir)).map(|reason| {
+        Check("projects").warning(
+            format!("all their connections pass the proxy, which is slower and carries no UDP: {reason}"),
+            "use a kernel with br_netfilter and a current nft, and let the firewall forward from pd-* to pd-*",
+        )
+    }));
     findings
 }
 

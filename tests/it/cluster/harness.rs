@@ -293,5 +293,8 @@ pub fn remove_networks_of(dir: &Path) {
     }
     if let Ok(table) = std::fs::read_to_string(dir.join("proxy.firewall")) {
         let _ = std::process::Command::new("nft").args(["delete", "table", "inet", &table]).output();
+        let metric = format!("0x{}", &table[table.len().saturating_sub(7)..]);
+        let route = ["route", "delete", "blackhole", "244.0.0.0/6", "metric", &metric];
+        let _ = std::process::Command::new("ip").args(route).output();
     }
 }

@@ -145,6 +145,34 @@ fn reaches_apps_by_name_on_any_agent_and_keeps_projects_apart() {
 }
 
 #[test]
+fn connects_single_instances_of_one_host_directly_and_names_each_instance() {
+    let Some(image) = image("direct") else { return };
+    let mut cluster = Cluster::start(1, 0, "docker");
+    (0..2).for_each(|_| add_agent(&mut cluster));
+    let api = &cluster.http[0];
+    let mut far = server(&image, "/shop/far", "far", 1);
+    far["labels"] = json!({"compose.udp-ports": "8125"});
+    deploy(api, &[server(&image, "/shop/web", "web", 0), server(&image, "/shop/db", "db", 0), far]);
+    let [web, db, far] = ["/shop/web", "/shop/db", "/shop/far"].map(|it| container(api, it));
+    for (container, name) in [(&db, "db"), (&far, "far")] {
+        let host_name = bash(container, "echo $HOSTNAME").unwrap();
+        for host in
+            [host_name, format!("tasks.{name}"), format!("shop-{name}-1"), format!("{name}.shop_default")]
+        {
+            eventually(&host, || (fetch(&web, &host, 81) == name).then_some(()));
+        }
+    }
+    eventually("the server sees the client's own address and port", || {
+        let sockets =
+            bash(&web, &format!("exec 3<>/dev/tcp/db/80 && cat /proc/net/tcp && {REQUEST}")).ok()?;
+        let own = sockets.lines().find(|line| line.contains(":0050 01 "))?.split_whitespace().nth(1)?;
+        bash(&db, "cat /proc/net/tcp").ok()?.contains(own).then_some(())
+    });
+    let status = get(api, "/v1/status").unwrap().body;
+    assert!(status.contains("/shop/db on 127.0.0.2 cannot reach its UDP port 8125"), "{status}");
+}
+
+#[test]
 fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
     let Some(image) = image("upgrades") else { return };
     let mut cluster = Cluster::start(1, 0, "docker");

@@ -42,6 +42,10 @@ for release in "${releases[@]}"; do
     python3 tests/peers/full/rolling_upgrade.py "$release" "$previous" "$platformd" "$dir/$release" "${ports[@]}"
     case $release in
     a0f98b4 | b97b1a4) ;; # These have no projects.
-    *) PLATFORMD_TEST_BINARY=$platformd PLATFORMD_RELEASE_BINARY=$previous bash tests/peers/full/rolling-upgrade-project.bash ;;
+    *)
+        for part in project network; do
+            PLATFORMD_TEST_BINARY=$platformd PLATFORMD_RELEASE_BINARY=$previous bash "tests/peers/full/rolling-upgrade-$part.bash"
+        done
+        ;;
     esac
 done

@@ -41,6 +41,7 @@ impl DockerDriver {
                     return Ok(ended);
                 }
                 Ok(found) if has_run(&found.inspect) => {
+                    self.record_namespace(&handle.task, &found.inspect);
                     let result = match console::has_console(&found) {
                         true => console::wait(&self.engine, &found.id, &mut last_client).await,
                         false => self.engine.wait(&found.id).await,

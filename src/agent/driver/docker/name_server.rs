@@ -1,19 +1,16 @@
 //! Gives containers the resolver on the gateway of their network as their name server. Those in the host's network get
 //! it on a loopback address.
 
-use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, TcpStream, UdpSocket};
-use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, IpamConfig, NetworkInspect};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::DockerDriver;
 use super::engine::{CallError, ContainerInfo, Engine, QUERY_TIMEOUT, within};
-use crate::proxy::ResolverClient;
+use crate::proxy::{ResolverClient, in_namespace};
 use platformd_base::env;
 use platformd_core::domain::PROJECT_ADDRESSES;
 use platformd_core::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
@@ -114,13 +111,7 @@ fn namespace(container: ContainerInspectResponse) -> Option<String> {
 
 /// Whether the proxy responds to packets from the network namespace with this path.
 fn probe(namespace: &str, gateway: Ipv4Addr, is_of_project: bool) -> io::Result<bool> {
-    let namespace = File::open(namespace)?;
-    // A thread of its own, because it stays in the namespace.
-    let probe = std::thread::Builder::new().spawn(move || {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-        Ok(is_resolver_reached(gateway)? && (!is_of_project || is_redirected()))
-    })?;
-    probe.join().map_err(|_| io::ErrorKind::Other)?
+    in_namespace(namespace, || Ok(is_resolver_reached(gateway)? && (!is_of_project || is_redirected())))
 }
 
 /// The proxy resets the connection, since no app has the address.

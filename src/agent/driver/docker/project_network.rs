@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, Weak};
 
-use bollard::models::{ContainerCreateBody, EndpointSettings, NetworkCreateRequest, NetworkInspect};
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, EndpointSettings, NetworkCreateRequest, NetworkInspect,
+};
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use tokio::sync::Mutex;
 
@@ -13,7 +15,8 @@ use super::DockerDriver;
 use super::engine::{CHANGE_TIMEOUT, CallError, QUERY_TIMEOUT, within};
 use super::name_server::{FirewallCheck, container_network};
 use crate::driver::DriverError;
-use crate::proxy::{NO_PROXY_PROBLEM, ProjectNetworks, project_bridge};
+use crate::proxy::{NO_PROXY_PROBLEM, ProjectNetworks, default_route_mtu, project_bridge};
+use platformd_base::env;
 use platformd_core::domain::{LaunchProject, TaskId};
 
 /// On networks: [`ProjectSettings::dir`].
@@ -23,6 +26,7 @@ const LABEL_PROJECT: &str = "platformd.project";
 const LABEL_NETWORK: &str = "platformd.network";
 /// Source: `HOST_NAME_MAX` in gethostname(2), without the terminating NUL byte.
 const HOST_NAME_BYTES_MAX: usize = 63;
+const DEFAULT_MTU: u32 = 1500;
 
 /// The networks in which a container is being created. Locked while networks are created or removed. The agents of
 /// `platformd dev` share their networks, so there is one for the process.
@@ -97,6 +101,17 @@ impl DockerDriver {
         Ok((reservation, check))
     }
 
+    /// Lets the agent see the connections of a running container that do not pass the proxy.
+    pub(super) fn record_namespace(&self, task: &TaskId, container: &ContainerInspectResponse) {
+        let labels = container.config.as_ref().and_then(|config| config.labels.as_ref());
+        if labels.is_some_and(|labels| labels.contains_key(LABEL_NETWORK))
+            && let Some(networks) = &self.settings.projects.networks
+            && let Some(path) = container.network_settings.as_ref().and_then(|it| it.sandbox_key.clone())
+        {
+            networks.set_namespace(task, path);
+        }
+    }
+
     async fn reserve_network(
         &self,
         name: &str,
@@ -110,10 +125,14 @@ impl DockerDriver {
                     (LABEL_DIR, self.settings.projects.dir.display().to_string()),
                     (LABEL_PROJECT, project.into()),
                 ];
+                // Otherwise the engine's own setting applies.
+                let mtu = env::blocking(default_route_mtu).await.filter(|mtu| *mtu < DEFAULT_MTU);
+                let mtu = mtu.map(|mtu| ("com.docker.network.driver.mtu".to_owned(), mtu.to_string()));
+                let bridge = ("com.docker.network.bridge.name".to_owned(), name.to_owned());
                 let request = NetworkCreateRequest {
                     name: name.to_owned(),
                     driver: Some("bridge".to_owned()),
-                    options: Some([("com.docker.network.bridge.name".to_owned(), name.to_owned())].into()),
+                    options: Some(mtu.into_iter().chain([bridge]).collect()),
                     labels: Some(labels.map(|(label, value)| (label.to_owned(), value)).into()),
                     ..NetworkCreateRequest::default()
                 };
