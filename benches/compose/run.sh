@@ -1,9 +1,10 @@
 #!/bin/bash
-# Runs pgbench and redis-benchmark against the names `db` and `cache`: on Compose's network, on a project's network within one
+# Runs pgbench, redis-benchmark and a bulk stream against names of services: on Compose's network, on a project's network within one
 # host, and between two hosts. The three take turns, and the result is the median of each round's ratio to Compose.
 # The hosts are namespaces of this machine, so they share its cores. Needs what tests/peers/compose.sh needs.
 #
-# Usage: PLATFORMD_TEST_BINARY=target/release/platformd [ROUNDS=5] [TURN_SECONDS=2] benches/compose/run.sh
+# Usage: PLATFORMD_TEST_BINARY=target/release/platformd [ROUNDS=5] [TURN_SECONDS=2] [BRIDGE_FILTER=1] benches/compose/run.sh
+# BRIDGE_FILTER=0 takes the firewall off Compose's bridge, as under Docker from 27.3 on.
 set -euo pipefail
 : "${PLATFORMD_TEST_BINARY:?name a release build}"
 PLATFORMD_TEST_BINARY=$(realpath "$PLATFORMD_TEST_BINARY")
@@ -17,12 +18,13 @@ rounds=${ROUNDS:-5} seconds=${TURN_SECONDS:-2}
 networks=(compose one-host two-hosts)
 
 start_hosts 2
+on 1 sysctl -qw "net.bridge.bridge-nf-call-iptables=${BRIDGE_FILTER:-1}"
 start_cluster
 cd benches/compose
-quietly here_on 1 docker-compose up --detach db cache {postgres,redis}-client-1
+quietly here_on 1 docker-compose up --detach db cache source {postgres,redis,stream}-client-1
 quietly platformd deploy compose.yaml
 
-client() { # client NETWORK postgres|redis COMMAND...
+client() { # client NETWORK postgres|redis|stream COMMAND...
     case $1 in
     compose) on 1 docker exec "bench-$2-client-1-1" "${@:3}" ;;
     one-host) on 1 docker exec "$(container 1 "/bench/$2-client-1")" "${@:3}" ;;
@@ -40,13 +42,16 @@ redis() { client "$1" redis redis-benchmark -h cache --csv -t get -n "$2" "${@:3
 # redis-benchmark has no time limit. This number of requests keeps Compose busy for half of a turn.
 requests=$(redis compose 50000 | awk -v seconds="$seconds" '{ printf "%d", $1 * seconds / 2 }')
 
-cases=("pgbench, 8 clients" "pgbench --select-only, 8 clients" "pgbench --select-only, 1 client" "redis-benchmark GET, 50 clients")
+cases=("pgbench, 8 clients" "pgbench --select-only, 8 clients" "pgbench --select-only, 1 client" "redis-benchmark GET, 50 clients"
+    "one stream, MiB" "new connections, 8 clients")
 measure() { # measure CASE NETWORK
     case $1 in
     0) postgres "$2" --client 8 ;;
     1) postgres "$2" --client 8 --select-only ;;
     2) postgres "$2" --client 1 --select-only ;;
     3) redis "$2" "$requests" ;;
+    4) client "$2" stream python /stream.py source "$seconds" ;;
+    5) redis "$2" $((1500 * seconds)) -k 0 -c 8 2>/dev/null ;;
     esac
 }
 
