@@ -8,6 +8,7 @@ pub mod bridges;
 pub mod client_socket;
 pub mod clock;
 pub mod credentials_file;
+pub mod docker_config;
 pub mod fs;
 pub mod injected_bugs;
 pub mod net;

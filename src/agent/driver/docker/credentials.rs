@@ -3,49 +3,20 @@
 //!
 //! The files are read for each pull, so that changes take effect immediately.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bollard::auth::DockerCredentials;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
-use super::credential_helper;
 use crate::driver::task_dir::resolve_in_sandbox;
-use platformd_base::env::text;
-use platformd_core::domain::image::DEFAULT_REGISTRY;
+use platformd_base::env::docker_config::{DockerConfig, DockerLogin, helper, server_name};
 
-/// Names of the default registry in configuration files.
-const DEFAULT_REGISTRY_KEYS: [&str; 3] = ["index.docker.io", "docker.io", "registry-1.docker.io"];
-/// The name under which `docker login` stores the credentials of the default registry.
-const DEFAULT_REGISTRY_URL: &str = "https://index.docker.io/v1/";
+/// Helpers of cloud providers send requests of their own.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// What Marathon's `docker.tar.gz` contains.
 const SANDBOX_CONFIG: &str = ".docker/config.json";
-/// The format of Docker before 1.7, which has only the content of `auths`.
 const SANDBOX_LEGACY_CONFIG: &str = ".dockercfg";
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Config {
-    auths: BTreeMap<String, Auth>,
-    /// The helper for registries that `cred_helpers` does not list.
-    creds_store: Option<String>,
-    cred_helpers: BTreeMap<String, String>,
-}
-
-#[derive(Deserialize)]
-struct Auth {
-    /// `user:password` in base64.
-    auth: Option<String>,
-    username: Option<String>,
-    password: Option<String>,
-    #[serde(rename = "identitytoken")]
-    identity_token: Option<String>,
-}
 
 /// The files in which credentials are searched, in this order.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +34,7 @@ pub(super) struct Credentials(Vec<Source>);
 
 #[derive(Clone, PartialEq)]
 enum Source {
-    Stored(DockerCredentials),
+    Stored(DockerLogin),
     Helper {
         name: String,
         server: String,
@@ -85,11 +56,11 @@ impl CredentialFiles {
     /// If a file is missing, unreadable or invalid.
     pub(super) fn read(&self, registry: &str) -> Result<Credentials, String> {
         let of_file = |file: &Option<PathBuf>| match file {
-            Some(file) => read::<Config>(file)?.sources(registry),
+            Some(file) => sources(&DockerConfig::read(file)?, registry),
             None => Ok(Vec::new()),
         };
         let fetched = self.sandbox.as_deref().map(read_fetched).transpose()?.unwrap_or_default();
-        let fetched = fetched.sources(registry)?.into_iter().map(|source| match source {
+        let fetched = sources(&fetched, registry)?.into_iter().map(|source| match source {
             Source::Helper { name, .. } => Source::ForbiddenHelper(name),
             other => other,
         });
@@ -98,12 +69,11 @@ impl CredentialFiles {
         if !sources.iter().any(|source| matches!(source, Source::Stored(_))) {
             sources.extend(of_file(&self.docker_config)?);
             sources.extend(self.of_cluster.as_ref().map(|login| {
-                let server = if registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_URL } else { registry };
-                Source::Stored(DockerCredentials {
+                Source::Stored(DockerLogin {
                     username: Some(login.username.clone()),
                     password: Some(String::from_utf8_lossy(login.password.as_bytes()).into_owned()),
-                    serveraddress: Some(server.to_owned()),
-                    ..DockerCredentials::default()
+                    server: server_name(registry).to_owned(),
+                    identity_token: None,
                 })
             }));
         }
@@ -118,7 +88,9 @@ impl Credentials {
         for source in &self.0 {
             let found = match source {
                 Source::Stored(credentials) => Ok(Some(credentials.clone())),
-                Source::Helper { name, server } => credential_helper::get(name, server).await,
+                Source::Helper { name, server } => {
+                    helper::get(name, server, HELPER_TIMEOUT).await.map_err(|error| error.to_string())
+                }
                 Source::ForbiddenHelper(name) => Err(format!(
                     "the fetched {SANDBOX_CONFIG} names the credential helper {name:?}, which only --docker-config \
                      and pullConfig may do"
@@ -126,7 +98,16 @@ impl Credentials {
             };
             match found {
                 Ok(None) => {}
-                Ok(credentials) => return Login { credentials, ..login },
+                Ok(Some(DockerLogin { server, username, password, identity_token })) => {
+                    let credentials = DockerCredentials {
+                        username,
+                        password,
+                        identitytoken: identity_token,
+                        serveraddress: Some(server),
+                        ..DockerCredentials::default()
+                    };
+                    return Login { credentials: Some(credentials), ..login };
+                }
                 Err(error) => login.helper_error = Some(error),
             }
         }
@@ -139,18 +120,14 @@ impl Credentials {
 /// # Errors
 /// If the file is unreadable or invalid.
 pub fn check_config(file: &Path) -> Result<(), String> {
-    let config: Config = read(file)?;
-    let helpers = config.creds_store.iter().chain(config.cred_helpers.values());
-    for error in
-        helpers.filter(|name| !name.is_empty()).filter_map(|name| credential_helper::find(name).err())
-    {
+    for error in DockerConfig::read(file)?.helpers().filter_map(|name| helper::find(name).err()) {
         tracing::warn!(error, file = %file.display(), "found no credential helper; pulls of private images will fail");
     }
     Ok(())
 }
 
 /// Follows no link that leads out of the sandbox, where the credentials of others are.
-fn read_fetched(sandbox: &Path) -> Result<Config, String> {
+fn read_fetched(sandbox: &Path) -> Result<DockerConfig, String> {
     let find = |name: &str| match resolve_in_sandbox(sandbox, Path::new(name)) {
         Ok(file) => Ok(file.is_file().then_some(file)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -159,76 +136,19 @@ fn read_fetched(sandbox: &Path) -> Result<Config, String> {
         Err(error) => Err(format!("read the fetched {name}: {error}")),
     };
     if let Some(file) = find(SANDBOX_CONFIG)? {
-        return read(&file);
+        return DockerConfig::read(&file);
     }
-    let auths = find(SANDBOX_LEGACY_CONFIG)?.as_deref().map(read).transpose()?;
-    Ok(Config { auths: auths.unwrap_or_default(), ..Config::default() })
+    Ok(find(SANDBOX_LEGACY_CONFIG)?
+        .as_deref()
+        .map(DockerConfig::read_legacy)
+        .transpose()?
+        .unwrap_or_default())
 }
 
-/// The error does not quote the file, which contains passwords.
-fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
-    let invalid = |why: String| format!("read {} as a Docker configuration: {why}", file.display());
-    let text = text::read(file, CONFIG_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
-    serde_json::from_str(&text).map_err(|error| {
-        invalid(if error.is_data() {
-            format!("unexpected value at line {} column {}", error.line(), error.column())
-        } else {
-            format!("invalid JSON: {}", text::json_error(&text, &error))
-        })
-    })
-}
-
-impl Config {
-    /// As in Docker's client, a helper takes precedence over an entry in `auths`.
-    fn sources(self, registry: &str) -> Result<Vec<Source>, String> {
-        let matches = |key: &str| {
-            let host = host_of(key);
-            host == registry || (registry == DEFAULT_REGISTRY && DEFAULT_REGISTRY_KEYS.contains(&host))
-        };
-        let own_helper = self.cred_helpers.into_iter().find(|(key, _)| matches(key)).map(|(_, name)| name);
-        let server = if registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_URL } else { registry };
-        let helper = own_helper.or(self.creds_store).filter(|name| !name.is_empty());
-        let mut sources =
-            Vec::from_iter(helper.map(|name| Source::Helper { name, server: server.to_owned() }));
-        for (key, auth) in self.auths.into_iter().filter(|(key, _)| matches(key)) {
-            sources.extend(auth.into_credentials(key)?.map(Source::Stored));
-        }
-        Ok(sources)
-    }
-}
-
-impl Auth {
-    /// `None` for the empty entry that `docker login` writes if a helper stores the secret.
-    fn into_credentials(self, registry: String) -> Result<Option<DockerCredentials>, String> {
-        let decoded = self.auth.as_deref().filter(|auth| !auth.is_empty()).map(|auth| {
-            let bytes = BASE64_STANDARD.decode(auth.trim()).ok()?;
-            let text = String::from_utf8(bytes).ok()?;
-            let (user, password) = text.split_once(':')?;
-            Some((user.to_owned(), password.trim_end_matches('\0').to_owned()))
-        });
-        let (username, password) = match decoded {
-            Some(Some((user, password))) => (Some(user), Some(password)),
-            Some(None) => {
-                return Err(format!(
-                    "read the credentials of {registry}: 'auth' must be user:password in base64"
-                ));
-            }
-            None => (self.username, self.password),
-        };
-        Ok((username.is_some() || self.identity_token.is_some()).then(|| DockerCredentials {
-            username,
-            password,
-            identitytoken: self.identity_token,
-            serveraddress: Some(registry),
-            ..DockerCredentials::default()
-        }))
-    }
-}
-
-/// Keys may be URLs like `https://index.docker.io/v1/`.
-fn host_of(key: &str) -> &str {
-    let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
-    key.split('/').next().unwrap_or(key)
+fn sources(config: &DockerConfig, registry: &str) -> Result<Vec<Source>, String> {
+    let server = server_name(registry).to_owned();
+    let helper = config.helper(registry).map(|name| Source::Helper { name: name.clone(), server });
+    Ok(helper.into_iter().chain(config.stored_login(registry)?.map(Source::Stored)).collect())
 }
 
 #[cfg(test)]

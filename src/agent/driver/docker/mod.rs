@@ -11,7 +11,6 @@ mod check;
 mod command;
 mod console;
 mod create;
-mod credential_helper;
 mod credentials;
 mod end;
 mod engine;

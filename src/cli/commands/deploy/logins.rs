@@ -2,55 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt as _;
-use tokio::time::timeout;
 
 use crate::client::json::Json;
 use crate::compose::convert::Converted;
-use crate::documents::invalid;
+use crate::documents::{invalid, print_warnings};
 use crate::{ExitError, exit_code};
-use platformd_base::env::text;
+use platformd_base::env::docker_config::helper::{self, HelperError};
+use platformd_base::env::docker_config::{DockerConfig, DockerLogin, server_name};
 use platformd_core::domain::ImageName;
-use platformd_core::domain::image::DEFAULT_REGISTRY;
 use platformd_core::domain::stored_image::CLUSTER_REGISTRY;
-
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// A helper may ask for the password of a key ring.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The name under which Docker stores the login to its own registry.
-const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct DockerConfig {
-    auths: BTreeMap<String, Login>,
-    cred_helpers: BTreeMap<String, String>,
-    creds_store: Option<String>,
-}
-
-#[derive(Clone, Default, Deserialize, Serialize)]
-#[serde(default)]
-struct Login {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    auth: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    identitytoken: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct HelperLogin {
-    username: String,
-    secret: String,
-}
 
 /// For each registry of the project to which the caller is logged in, a configuration with only that login.
 pub(super) async fn read(converted: &Converted) -> Result<BTreeMap<String, Vec<u8>>, ExitError> {
@@ -60,60 +27,77 @@ pub(super) async fn read(converted: &Converted) -> Result<BTreeMap<String, Vec<u
         .or_else(of_user)
         .unwrap_or_default()
         .join("config.json");
-    let unreadable = |error| invalid(&path.display().to_string(), &format!("{error}; run 'docker login'"));
-    let config: DockerConfig =
-        Json::parse(text::read(&path, CONFIG_BYTES_MAX).map_err(unreadable)?.as_bytes()).decode_or_default();
     let images =
         converted.services.iter().filter_map(|service| ImageName::parse(service.spec.as_ref()?.image()?));
     let registries: BTreeSet<&str> =
         images.map(|image| image.registry()).filter(|it| *it != CLUSTER_REGISTRY).collect();
     let mut logins = BTreeMap::new();
+    if registries.is_empty() {
+        return Ok(logins);
+    }
+    let config = DockerConfig::read(&path).map_err(unreadable)?;
     for registry in &registries {
-        let server = if *registry == DEFAULT_REGISTRY { DEFAULT_SERVER } else { registry };
-        let stored =
-            config.auths.iter().find(|(name, _)| host(name) == host(server)).map(|(_, login)| login.clone());
-        let login = match config.cred_helpers.get(server).or(config.creds_store.as_ref()) {
-            Some(helper) => ask_helper(helper, server).await?.or(stored),
-            None => stored,
-        };
-        if let Some(login) = login.filter(|it| !it.auth.is_empty() || !it.identitytoken.is_empty()) {
-            let config = Json::field("auths", BTreeMap::from([(server, login)]));
-            logins.insert((*registry).to_owned(), config.to_string().into_bytes());
+        if let Some(login) = find(&config, registry).await? {
+            logins.insert((*registry).to_owned(), encode(registry, login).into_bytes());
         }
     }
-    if logins.is_empty() && !registries.is_empty() {
+    if logins.is_empty() {
         let text = format!("has no login to {}; run 'docker login'", Vec::from_iter(registries).join(" or "));
         return Err(invalid(&path.display().to_string(), &text));
     }
     Ok(logins)
 }
 
-fn host(server: &str) -> &str {
-    server.split_once("://").map_or(server, |(_, rest)| rest).split('/').next().unwrap_or_default()
+fn unreadable(error: String) -> ExitError {
+    ExitError::new(exit_code::USAGE, format!("cannot {error}; run 'docker login'"))
 }
 
-/// `None` if the helper has no login to this server.
-async fn ask_helper(helper: &str, server: &str) -> Result<Option<Login>, ExitError> {
-    let program = format!("docker-credential-{helper}");
-    let run = async {
-        let mut command = tokio::process::Command::new(&program);
-        let mut child =
-            command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        if let Some(mut input) = child.stdin.take() {
-            input.write_all(server.as_bytes()).await?;
+async fn find(config: &DockerConfig, registry: &str) -> Result<Option<DockerLogin>, ExitError> {
+    if let Some(name) = config.helper(registry) {
+        match helper::get(name, server_name(registry), HELPER_TIMEOUT).await {
+            Ok(None) => {}
+            Ok(login) => return Ok(login),
+            // The images of this registry may be public.
+            Err(HelperError::Failed(error)) => print_warnings(&[format!("{registry}: {error}")])?,
+            Err(HelperError::Unavailable(error)) => {
+                return Err(ExitError::new(
+                    exit_code::FAILED,
+                    format!("{error}; check that 'docker pull' works"),
+                ));
+            }
         }
-        child.wait_with_output().await
-    };
-    let output =
-        timeout(HELPER_TIMEOUT, run).await.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
-            ExitError::new(
-                exit_code::FAILED,
-                format!("cannot run {program}: {error}; check that 'docker pull' works"),
-            )
-        })?;
-    let HelperLogin { username, secret } = Json::parse(&output.stdout).decode_or_default();
-    Ok((output.status.success() && !secret.is_empty()).then(|| match username.as_str() {
-        "<token>" => Login { identitytoken: secret, ..Login::default() },
-        _ => Login { auth: STANDARD.encode(format!("{username}:{secret}")), ..Login::default() },
-    }))
+    }
+    config.stored_login(registry).map_err(unreadable)
+}
+
+/// The text must stay the same in every release, since a changed secret restarts its services.
+fn encode(registry: &str, login: DockerLogin) -> String {
+    let password = login.password.unwrap_or_default();
+    let auth = login.username.map(|user| ("auth", STANDARD.encode(format!("{user}:{password}"))));
+    let token = login.identity_token.map(|token| ("identitytoken", token));
+    let fields: BTreeMap<_, _> = auth.into_iter().chain(token).collect();
+    Json::field("auths", Json::field(server_name(registry), fields)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stores_each_form_of_a_login_as_earlier_releases_did() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let password = r#"{"auth":"YTpi"}"#;
+        let token = r#"{"auth":"YTo=","identitytoken":"t"}"#;
+        for (auths, expected) in [
+            (r#""docker.io": {"auth": "YTpi"}"#, password),
+            (r#""index.docker.io": {"username": "a", "password": "b"}"#, password),
+            (r#""docker.io": {"auth": "eDp5"}, "https://index.docker.io/v1/": {"auth": "YTpi"}"#, password),
+            (r#""index.docker.io": {"identitytoken": "t", "auth": "YTo="}"#, token),
+        ] {
+            std::fs::write(&file, format!(r#"{{"auths": {{{auths}}}}}"#)).unwrap();
+            let login = find(&DockerConfig::read(file.path()).unwrap(), "docker.io").await.unwrap().unwrap();
+            let expected = format!(r#"{{"auths":{{"https://index.docker.io/v1/":{expected}}}}}"#);
+            assert_eq!(encode("docker.io", login), expected);
+        }
+    }
 }

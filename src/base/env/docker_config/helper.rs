@@ -5,16 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use bollard::auth::DockerCredentials;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::engine::shorten;
+use super::DockerLogin;
 
-/// Helpers of cloud providers send requests of their own.
-const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
+const MESSAGE_CHARS_MAX: usize = 300;
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// What helpers print if they have nothing for a registry.
 const NOT_FOUND: &str = "credentials not found in native keychain";
@@ -29,22 +27,32 @@ struct Response {
     secret: String,
 }
 
-/// Searches the agent's `PATH`.
-pub(super) fn find(name: &str) -> Result<PathBuf, String> {
+/// It never contains credentials.
+#[derive(Debug, thiserror::Error)]
+pub enum HelperError {
+    /// The helper is missing, cannot start, or does not end.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub fn find(name: &str) -> Result<PathBuf, String> {
     let program = format!("docker-credential-{name}");
     let dirs = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&dirs).map(|dir| dir.join(&program)).find(|path| path.is_file());
-    found.filter(|_| !name.contains('/')).ok_or_else(|| format!("{program} is not in the agent's PATH"))
+    found.filter(|_| !name.contains('/')).ok_or_else(|| format!("{program} is not in the PATH"))
 }
 
-/// `None` if the helper has no credentials for `server`. The error never contains any.
-pub(super) async fn get(name: &str, server: &str) -> Result<Option<DockerCredentials>, String> {
+/// `None` if the helper has no credentials for `server`.
+pub async fn get(name: &str, server: &str, limit: Duration) -> Result<Option<DockerLogin>, HelperError> {
     let failed = |reason: String| format!("docker-credential-{name} failed: {reason}");
-    let (status, stdout, stderr) = timeout(HELPER_TIMEOUT, run(&find(name)?, server))
+    let program = find(name).map_err(HelperError::Unavailable)?;
+    let (status, stdout, stderr) = timeout(limit, run(&program, server))
         .await
-        .map_err(|_| failed(format!("no response within {HELPER_TIMEOUT:?}")))?
-        .map_err(|error| failed(error.to_string()))?;
-    parse(status, &stdout, &stderr, server).map_err(failed)
+        .unwrap_or_else(|_| Err(io::Error::other(format!("no response within {limit:?}"))))
+        .map_err(|error| HelperError::Unavailable(failed(error.to_string())))?;
+    parse(status, &stdout, &stderr, server).map_err(|reason| HelperError::Failed(failed(reason)))
 }
 
 async fn run(program: &Path, server: &str) -> io::Result<(ExitStatus, String, String)> {
@@ -71,23 +79,23 @@ fn parse(
     stdout: &str,
     stderr: &str,
     server: &str,
-) -> Result<Option<DockerCredentials>, String> {
+) -> Result<Option<DockerLogin>, String> {
     if !status.success() {
         // Helpers print their error to stdout. JSON there may be credentials.
         let message = [stdout, stderr].into_iter().find(|text| !text.is_empty() && !text.contains('{'));
         return match message.and_then(|text| text.lines().next()) {
             Some(NOT_FOUND) => Ok(None),
-            Some(message) => Err(shorten(message)),
+            Some(message) => Err(message.chars().take(MESSAGE_CHARS_MAX).collect()),
             None => Err(status.to_string()),
         };
     }
     let Response { username, secret } = serde_json::from_str(stdout)
         .map_err(|_| "expected JSON with Username and Secret in its output".to_owned())?;
-    let empty = DockerCredentials { serveraddress: Some(server.to_owned()), ..DockerCredentials::default() };
+    let empty = DockerLogin { server: server.to_owned(), ..DockerLogin::default() };
     Ok(match username.as_str() {
         _ if secret.is_empty() => None,
-        TOKEN_USER => Some(DockerCredentials { identitytoken: Some(secret), ..empty }),
-        _ => Some(DockerCredentials { username: Some(username), password: Some(secret), ..empty }),
+        TOKEN_USER => Some(DockerLogin { identity_token: Some(secret), ..empty }),
+        _ => Some(DockerLogin { username: Some(username), password: Some(secret), ..empty }),
     })
 }
 
@@ -103,12 +111,12 @@ mod tests {
         let password = r#"{"ServerURL": "a.example", "Username": "u", "Secret": "s3cret"}"#;
         assert_eq!(parse(0, password).unwrap().unwrap().password.as_deref(), Some("s3cret"));
         let token = parse(0, r#"{"Username": "<token>", "Secret": "t"}"#).unwrap().unwrap();
-        assert_eq!((token.username, token.identitytoken.as_deref()), (None, Some("t")));
-        assert_eq!(parse(0, r#"{"Username": "", "Secret": ""}"#), Ok(None));
-        assert_eq!(parse(1, NOT_FOUND), Ok(None));
-        assert_eq!(parse(1, "store is locked\nmore"), Err("store is locked".to_owned()));
+        assert_eq!((token.username, token.identity_token.as_deref()), (None, Some("t")));
+        assert!(parse(0, r#"{"Username": "", "Secret": ""}"#) == Ok(None));
+        assert!(parse(1, NOT_FOUND) == Ok(None));
+        assert_eq!(parse(1, "store is locked\nmore").err(), Some("store is locked".to_owned()));
         for error in [parse(1, password), parse(0, "s3cret")] {
-            assert!(!error.unwrap_err().contains("s3cret"));
+            assert!(!error.err().unwrap().contains("s3cret"));
         }
     }
 }
