@@ -91,6 +91,8 @@ fn invalid_file(flag: &str, file: &Path, problem: &dyn std::fmt::Display) -> Exi
 }
 
 /// Reads lines `NAME=value`, with or without `export` and quotes. Errors quote nothing from the text.
+///
+/// Compose's reader does not fit here: it would replace `$` and `\` in passwords.
 fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut variables = BTreeMap::new();
     for (number, line) in text::lines(text) {
@@ -418,6 +420,15 @@ pub(super) async fn restore(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keeps_dollars_and_backslashes_in_credentials() {
+        let value = r"a$HOME${b}$$\n#c\";
+        for quote in ["", "'", "\""] {
+            let variables = parse_variables(&format!("RESTIC_REST_PASSWORD={quote}{value}{quote}")).unwrap();
+            assert_eq!(variables["RESTIC_REST_PASSWORD"], value);
+        }
+    }
 
     #[test]
     fn reads_credentials_as_shells_and_editors_write_them() {
