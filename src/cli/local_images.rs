@@ -1,13 +1,16 @@
 //! Images of the caller's own engine: builds them, and sends them to the masters.
 
 mod archive;
+mod builder;
 mod context;
 mod engine;
+mod lookup;
 mod push;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::archive::SavedImage;
+use self::builder::Builder;
 use self::engine::Engine;
 use crate::client::http::{MasterClient, get, get_optional};
 use crate::commands::deploy::needs_upgrade;
@@ -49,16 +52,77 @@ pub(crate) async fn push(
     } else {
         format!("{image}:latest")
     };
-    let saved = SavedImage::read(Engine::find()?.save(&whole).await?, image).await?;
     let AgentList { agents, .. } = get(master, "/v1/agents").await?;
+    let known: BTreeSet<&str> = agents.iter().filter_map(|agent| agent.architecture.as_deref()).collect();
+    let engine = Engine::find()?;
+    let platform = choose_platform(engine, &whole, &known).await;
+    let saved = read(master, engine, &whole, platform.as_deref(), image, Some(&app)).await?;
     let architecture = saved.config.architecture;
-    let mut known = agents.iter().filter_map(|agent| agent.architecture.as_deref()).peekable();
-    if known.peek().is_some() && known.all(|it| it != architecture.as_str()) {
+    if !known.is_empty() && !known.contains(architecture.as_str()) {
         print_warnings(&[format!(
             "{image} is for {architecture}, and no agent is; build it with --platform"
         )])?;
     }
     push::push(master, &saved, &app).await
+}
+
+/// The option that selects an agent's variant of an image for several platforms, unless the engine's own choice suits one.
+async fn choose_platform(engine: Engine, image: &str, architectures: &BTreeSet<&str>) -> Option<String> {
+    let suits = async |platform: Option<&str>| {
+        let inspection = engine.inspect(image, platform).await;
+        inspection.is_some_and(|it| architectures.contains(it.settings.architecture.as_str()))
+    };
+    if suits(None).await {
+        return None;
+    }
+    for architecture in architectures {
+        let option = format!("--platform=linux/{architecture}");
+        if suits(Some(&option)).await {
+            return Some(option);
+        }
+    }
+    None
+}
+
+/// Exports the image, unless the cluster has all that a push to `app` needs. `name` is for messages.
+async fn read(
+    master: &MasterClient,
+    engine: Engine,
+    image: &str,
+    platform: Option<&str>,
+    name: &str,
+    app: Option<&AppId>,
+) -> Result<SavedImage, ExitError> {
+    if let Some(inspection) = engine.inspect(image, platform).await
+        && let Some(stored) = inspection.find_stored(master).await
+    {
+        match app {
+            Some(app) if !push::has_layers(master, &stored, app).await? => {}
+            _ => return Ok(stored),
+        }
+    }
+    SavedImage::read(engine.save(image, platform).await?, name).await
+}
+
+/// Returns a temporary tag of the image.
+async fn run_build(
+    engine: Engine,
+    selected: Builder,
+    build: &Build,
+    builds: &[Build],
+) -> Result<String, ExitError> {
+    if selected != Builder::External {
+        return engine.build(build, selected).await;
+    }
+    let reason = match builder::find_base(build, builds) {
+        Some(base) => format!("cannot read the image of {}", base.service),
+        None => match engine.build(build, selected).await {
+            Ok(tag) => return Ok(tag),
+            Err(_) => "has failed, and cannot read local base images".to_owned(),
+        },
+    };
+    print_note(&format!("the selected builder {reason}; building {} with Docker's own", build.service));
+    engine.build(build, Builder::Engine).await
 }
 
 /// Runs the builds in order, and returns the name of each app's image. A dry run sends nothing.
@@ -69,9 +133,19 @@ pub(crate) async fn build(
 ) -> Result<BTreeMap<AppId, String>, ExitError> {
     builds.iter().try_for_each(context::prepare)?;
     let mut names = BTreeMap::new();
+    if builds.is_empty() {
+        return Ok(names);
+    }
+    let engine = Engine::find()?;
+    let selected = Builder::selected(engine).await;
     for build in builds {
         print_note(&format!("building {}", build.service));
-        let saved = SavedImage::read(Engine::find()?.build(build).await?, &build.service).await?;
+        let tag = run_build(engine, selected, build, builds).await?;
+        let saved =
+            read(master, engine, &tag, None, &build.service, build.apps.first().filter(|_| !is_dry_run))
+                .await;
+        let _best_effort = engine.output(&["rmi", &tag]).await;
+        let saved = saved?;
         for app in &build.apps {
             let name = if is_dry_run { saved.name(app)? } else { push::push(master, &saved, app).await? };
             names.insert(app.clone(), name);

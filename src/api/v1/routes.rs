@@ -239,6 +239,10 @@ pub(crate) fn all() -> Vec<Route> {
             .body("PushRequest")
             .ok("PushResponse")
             .or(202, "Layers are missing, or are being copied to other masters", "PushResponse"),
+        route("GET /v1/images/configs", Deploy, stored_images::configs, "Find stored images by their layers")
+            .scoped(Handler)
+            .parameter("layers", STRING, "Digests of all layers, the lowest first, separated by commas")
+            .ok("Document"),
         route("PUT /v1/images/layers/{digest}", Deploy, stored_images::upload, "Upload a layer with gzip")
             .scoped(Handler)
             .body(BYTES)

@@ -16,7 +16,9 @@ use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query, incomplete};
 use crate::wire::decode::parse_body;
 use platformd_base::env::blocking;
-use platformd_core::api_types::images::{PushRequest, PushResponse, StoredImageInfo, StoredImageList};
+use platformd_core::api_types::images::{
+    ImageConfigList, PushRequest, PushResponse, StoredImageInfo, StoredImageList,
+};
 use platformd_core::domain::{AppId, Digest};
 use platformd_core::state::{ClusterState, stored_bytes};
 use platformd_master::image_store::{PushError, PushOutcome, WriteError};
@@ -41,14 +43,28 @@ pub(super) async fn push(
     Ok((status, Json(PushResponse { name: name.to_string(), is_stored, missing_layers })))
 }
 
+fn parse_digest(text: &str) -> Result<Digest, ApiError> {
+    Digest::try_from(text.to_owned())
+        .map_err(|expected| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid digest: {expected}")))
+}
+
+pub(super) async fn configs(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> Result<Json<ImageConfigList>, ApiError> {
+    let layers = query.get("layers").into_iter().flat_map(|list| list.split(',')).map(parse_digest);
+    let layers = layers.collect::<Result<Vec<_>, _>>()?;
+    Ok(Json(ImageConfigList { configs: context.images.find_configs(&caller, &layers).await }))
+}
+
 pub(super) async fn upload(
     State(context): State<Context>,
     Admitted(caller): Admitted,
     Path(digest): Path<String>,
     request: Request,
 ) -> Result<StatusCode, ApiError> {
-    let digest = Digest::try_from(digest)
-        .map_err(|expected| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid digest: {expected}")))?;
+    let digest = parse_digest(&digest)?;
     let (mut upload, mut body) =
         (context.images.begin_upload(digest).await.map_err(refusal)?, request.into_body());
     let stalled = |_| {

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek as _};
+use std::io::{self, BufRead as _, BufReader, Read, Seek as _, Write};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use ruzstd::decoding::StreamingDecoder;
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use serde::Deserialize;
 
 use crate::{ExitError, exit_code};
@@ -65,18 +67,45 @@ impl Section {
         io::read_to_string(self.clone().take(CONFIG_BYTES_MAX as u64 + 1))
     }
 
-    /// With containerd's image store, the layers in an archive are compressed already.
+    /// A layer may have many frames, and between them skippable ones with an index of its files.
+    fn decode_zstd(self, output: &mut impl Write) -> io::Result<()> {
+        let mut input = BufReader::new(self);
+        while !input.fill_buf()?.is_empty() {
+            let skipped = match StreamingDecoder::new(&mut input) {
+                Ok(mut frame) => io::copy(&mut frame, output).map(|_| 0)?,
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
+                    length,
+                    ..
+                })) => length,
+                Err(error) => return Err(io::Error::other(error)),
+            };
+            io::copy(&mut input.by_ref().take(skipped.into()), &mut io::sink())?;
+        }
+        Ok(())
+    }
+
+    /// The layer with gzip. With containerd's image store, an archive has each layer as its registry had it.
     pub(super) async fn compressed(mut self) -> Result<Self, ExitError> {
         if self.starts_with(&GZIP_MAGIC) {
             return Ok(self);
         }
         let mut encoder = GzEncoder::new(temporary_file()?, Compression::default());
         let compress = move || {
-            io::copy(&mut self, &mut encoder)?;
+            if self.starts_with(&ZSTD_MAGIC) {
+                self.decode_zstd(&mut encoder)?;
+            } else {
+                io::copy(&mut self, &mut encoder)?;
+            }
             let file = encoder.finish()?;
             io::Result::Ok(Self { start: 0, bytes: file.metadata()?.len(), file: Arc::new(file) })
         };
-        env::blocking(compress).await.map_err(|error| temporary_failure(&error))
+        env::blocking(compress).await.map_err(|error| match error.downcast::<FrameDecoderError>() {
+            Ok(error) => {
+                let text = format!("cannot decode a layer with zstd: {error}; pull the base image again");
+                ExitError::new(exit_code::FAILED, text)
+            }
+            Err(error) => temporary_failure(&error),
+        })
     }
 }
 
@@ -123,11 +152,6 @@ impl SavedImage {
         if sections.len() != config.layers.len() {
             return Err(io::Error::other(
                 "its archive has other layers than its configuration; build it again",
-            ));
-        }
-        if sections.iter().any(|layer| layer.starts_with(&ZSTD_MAGIC)) {
-            return Err(io::Error::other(
-                "it has layers with zstd; use a base image with gzip, or a registry",
             ));
         }
         Ok(Self { layers: config.layers.iter().copied().zip(sections).collect(), config_text, config })
@@ -191,6 +215,26 @@ mod tests {
         SavedImage::parse(archive.into_inner().unwrap())
     }
 
+    #[tokio::test]
+    async fn turns_all_frames_of_zstd_into_gzip() {
+        let section = |content: &[u8]| {
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(content).unwrap();
+            Section { file: Arc::new(file), start: 0, bytes: content.len() as u64 }
+        };
+        let frame = |text: &[u8]| {
+            ruzstd::encoding::compress_to_vec(text, ruzstd::encoding::CompressionLevel::Fastest)
+        };
+        let skippable = b"\x50\x2a\x4d\x18\x02\0\0\0ab".to_vec();
+        let layer = [frame(b"one "), skippable.clone(), frame(b"two"), skippable].concat();
+        let gzip = section(&layer).compressed().await.unwrap();
+        assert_eq!(io::read_to_string(flate2::read::GzDecoder::new(gzip)).unwrap(), "one two");
+        for length in [4, 10] {
+            let error = section(&layer[..length]).compressed().await.err().unwrap();
+            assert!(error.message.contains("pull the base image again"), "{error}");
+        }
+    }
+
     #[test]
     fn reads_linked_layers_and_names_what_is_wrong() {
         let digest = Digest::of(b"layer");
@@ -210,9 +254,8 @@ mod tests {
             (image.config_text, image.layers[&digest].text().unwrap()),
             (config.clone(), "layer".to_owned())
         );
-        let cases: [(usize, &[u8], &str); 4] = [
+        let cases: [(usize, &[u8], &str); 3] = [
             (0, b"->../../etc/passwd", "lacks ./b/layer.tar"),
-            (1, &ZSTD_MAGIC, "zstd"),
             (2, b"{", "invalid configuration"),
             (3, b"[]", "has 0 images"),
         ];

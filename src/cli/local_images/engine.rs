@@ -3,14 +3,21 @@
 use std::fs::File;
 use std::io;
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::archive::temporary_file;
+use super::builder::Builder;
+use super::lookup::Inspection;
 use crate::compose::convert::Build;
 use crate::{ExitError, exit_code};
 use platformd_base::env::random_uuid;
+
+/// Buildx waits for 20 s for a builder that does not respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Engine {
@@ -55,11 +62,32 @@ impl Engine {
         }
     }
 
+    /// Runs a short command silently. `None` if it fails.
+    pub(super) async fn output(self, arguments: &[&str]) -> Option<String> {
+        let running = self.command().args(arguments).stdout(Stdio::piped()).stderr(Stdio::null()).output();
+        let output = timeout(QUERY_TIMEOUT, running).await.ok()?.ok()?;
+        String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
+    }
+
+    /// `platform` is the whole option. Only newer versions of Docker have it.
+    pub(super) async fn inspect(self, image: &str, platform: Option<&str>) -> Option<Inspection> {
+        let text =
+            self.output(&[&["image", "inspect"], platform.as_slice(), &["--", image]].concat()).await?;
+        serde_json::from_str::<Vec<Inspection>>(&text).ok()?.pop()
+    }
+
     /// Returns the archive of the image.
-    pub(super) async fn save(self, image: &str) -> Result<File, ExitError> {
+    pub(super) async fn save(self, image: &str, platform: Option<&str>) -> Result<File, ExitError> {
         let file = temporary_file()?;
-        let saving =
-            async { self.command().args(["save", "--", image]).stdout(file.try_clone()?).status().await };
+        let saving = async {
+            self.command()
+                .arg("save")
+                .args(platform)
+                .args(["--", image])
+                .stdout(file.try_clone()?)
+                .status()
+                .await
+        };
         let program = self.program();
         let failure = format!(
             "cannot read the image {image} from {program}, which says why above; '{program} images' lists yours"
@@ -67,12 +95,17 @@ impl Engine {
         self.check(saving.await, failure).map(|()| file)
     }
 
-    /// Returns the archive of the new image.
-    pub(super) async fn build(self, build: &Build) -> Result<File, ExitError> {
+    /// Returns a tag of the new image, which the caller removes.
+    pub(super) async fn build(self, build: &Build, builder: Builder) -> Result<String, ExitError> {
         // Another build may move the other tags, and a builder that keeps its result to itself would leave them outdated.
         let own_tag = format!("platformd-build:{}", random_uuid().simple());
         let mut command = self.command();
-        command.arg("build").args(&build.recipe.options).envs(&build.recipe.variables);
+        match builder {
+            Builder::Default => command.arg("build"),
+            Builder::External => command.args(["buildx", "build", "--load"]),
+            Builder::Engine => command.arg("build").env_remove("BUILDX_BUILDER"),
+        };
+        command.args(&build.recipe.options).envs(&build.recipe.variables);
         command.args(build.tags.iter().chain([&own_tag]).map(|tag| format!("--tag={tag}")));
         // An attestation makes an index of the image. Podman's own format has no HEALTHCHECK.
         command
@@ -93,10 +126,6 @@ impl Engine {
             "{place}: the build of {service} failed, as {} says above; no app was changed",
             self.program()
         );
-        self.check(building.await, failure)?;
-        let saved = self.save(&own_tag).await;
-        let _best_effort =
-            self.command().args(["rmi", &own_tag]).stdout(Stdio::null()).stderr(Stdio::null()).status().await;
-        saved
+        self.check(building.await, failure).map(|()| own_tag)
     }
 }

@@ -1,6 +1,6 @@
 //! Sends the masters the layers of an image that they lack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archive::{SavedImage, Section};
 use crate::client::http::{MasterClient, Response, send_body, send_change};
-use crate::client::json::{Json, unexpected_response};
+use crate::client::json::Json;
 use crate::commands::deploy::needs_upgrade;
 use crate::output::print_note;
 use crate::{ExitError, exit_code};
@@ -46,8 +46,10 @@ pub(super) async fn push(
     loop {
         let PushResponse { name, is_stored, missing_layers } = announce(master, image, app, 0).await?;
         if is_stored {
-            let (count, sent) =
-                (image.layers.len(), format_size(compressed.values().map(|it| it.bytes).sum()));
+            let (count, sent) = (
+                BTreeSet::from_iter(&image.config.layers).len(),
+                format_size(compressed.values().map(|it| it.bytes).sum()),
+            );
             print_note(&format!("{app}: sent {} of {count} layers, {sent}", compressed.len()));
             return Ok(name);
         }
@@ -70,11 +72,15 @@ pub(super) async fn push(
             let text = format!("cannot upload the image of {app}: {reason}; no app was changed");
             return Err(ExitError::new(exit_code::FAILED, text));
         }
+        let lost = || {
+            let text = format!("the leader no longer has the image of {app}; run the command again");
+            ExitError::new(exit_code::FAILED, text)
+        };
         let mut layers = Vec::new();
         for digest in missing_layers {
             let layer = compressed.get(&digest).or(image.layers.get(&digest)).cloned();
             show(&format!("{app}: compressing layer {}", layers.len() + 1));
-            let layer = layer.ok_or_else(|| unexpected_response(master))?.compressed().await?;
+            let layer = layer.ok_or_else(lost)?.compressed().await?;
             compressed.insert(digest, layer.clone());
             layers.push((digest, layer));
         }
@@ -96,6 +102,15 @@ pub(super) async fn push(
             }
         }
     }
+}
+
+/// A recorded image may lack layers, as after a restore.
+pub(super) async fn has_layers(
+    master: &MasterClient,
+    image: &SavedImage,
+    app: &AppId,
+) -> Result<bool, ExitError> {
+    Ok(announce(master, image, app, 0).await?.missing_layers.is_empty())
 }
 
 async fn announce(

@@ -55,6 +55,12 @@ pub struct PushResponse {
     pub missing_layers: Vec<Digest>,
 }
 
+/// `GET /v1/images/configs`
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ImageConfigList {
+    pub configs: Vec<String>,
+}
+
 /// `GET /v1/images/stored`
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -1,21 +1,25 @@
 //! The leader's side of a push: tells which layers are missing, accepts them, and records the image.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
 use std::sync::Arc;
 
 use flate2::Compression;
+use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
 use super::copies::Copies;
 use super::{ImageStore, UPLOADS_MAX, Upload, WriteError, lock};
 use crate::service::{Caller, ServiceError};
-use platformd_core::domain::stored_image::ImageConfig;
+use platformd_base::env;
+use platformd_core::domain::stored_image::{CONFIG_BYTES_MAX, ImageConfig};
 use platformd_core::domain::{AppId, Blob, Digest, Level, Object, Permission, StoredImageName};
 use platformd_core::state::ClusterState;
 
 /// Beyond this number, uploads are forgotten, and must be repeated unless an image has them.
 const SENT_MAX: usize = 10_000;
+const CONFIGS_MAX: usize = 16;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum PushOutcome {
@@ -88,6 +92,23 @@ impl ImageStore {
         }
         self.pushes.send_modify(|count| *count += 1);
         Ok((name, PushOutcome::Stored))
+    }
+
+    /// The configurations of the caller's images with exactly these layers, the latest push first.
+    pub async fn find_configs(&self, caller: &Caller, layers: &[Digest]) -> Vec<String> {
+        let (state, scope) = (self.service.store().snapshot(), caller.access.scope.as_ref());
+        let images = state.stored_images.iter().filter(|(name, image)| {
+            image.layers.iter().map(|it| &it.digest).eq(layers)
+                && scope.is_none_or(|scope| StoredImageName::is_covered(name, scope))
+        });
+        let by_time: BTreeSet<_> = images.map(|(_, image)| (image.pushed_at, image.config.digest)).collect();
+        let (files, mut seen) = (Arc::clone(&self.files), BTreeSet::new());
+        let digests = by_time.into_iter().rev().map(|(_, digest)| digest).filter(move |it| seen.insert(*it));
+        let read = move |digest| {
+            let content = GzDecoder::new(File::open(files.path(digest)).ok()?).take(CONFIG_BYTES_MAX as u64);
+            io::read_to_string(content).ok().filter(|text| Digest::of(text.as_bytes()) == digest)
+        };
+        env::blocking(move || digests.take(CONFIGS_MAX).filter_map(read).collect()).await
     }
 
     /// # Errors

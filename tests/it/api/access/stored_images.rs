@@ -119,6 +119,25 @@ async fn scope_can_neither_see_nor_use_nor_replace_the_image_of_another() {
 }
 
 #[tokio::test]
+async fn shows_a_configuration_only_to_those_who_can_run_its_image() {
+    let ann = admin();
+    let (shop, other) = (ann.shop_deployer().await, ann.client("other", "deployer", Some("/shopping")).await);
+    for app in ["/shop/web", "/shop/worker"] {
+        shop.push(app, &[b"base", b"own"]).await;
+    }
+    let base = format!("/v1/images/configs?layers={}", Digest::of(b"base"));
+    let both = format!("{base},{}", Digest::of(b"own"));
+    let (found, none) = (json!([announcement("", &[b"base", b"own"])["config"]]), json!([]));
+    for (client, path, expected) in
+        [(&ann, &both, &found), (&shop, &both, &found), (&shop, &base, &none), (&other, &both, &none)]
+    {
+        assert_eq!(&client.get(path).await.expect_status(200).json()["configs"], expected);
+    }
+    ann.client("reader", "viewer", None).await.get(&both).await.expect_status(403);
+    shop.get(&format!("{base},x")).await.expect_status(400);
+}
+
+#[tokio::test]
 async fn keeps_nothing_of_a_wrong_or_cut_upload() {
     let (ann, content) = (admin(), vec![7; 600_000]);
     let (digest, whole) = (Digest::of(&content), gzip(&content));
