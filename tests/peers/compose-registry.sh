@@ -34,6 +34,12 @@ runs_digest() { has /v1/images ".images[] | select(.app == \"$1\") | .digest == 
 push step:live one
 push site:live one
 check "the caller's login pulls private images" deploys '/shop/step: finished' --with-registry-auth
+cp "$dir/docker/config.json" "$dir/login.json"
+jq '.auths[] |= (.auth | @base64d | capture("(?<username>[^:]*):(?<password>.*)"))' "$dir/login.json" >"$dir/docker/config.json"
+check "the same login as username and password changes nothing" deploys '/shop/site: unchanged' --with-registry-auth --dry-run
+echo '{"auths": {' >"$dir/docker/config.json"
+names_broken_file() { (DOCKER_CONFIG=$dir/docker run deploy "$dir/compose.yaml" --with-registry-auth 2>&1 || true) | grep -F 'invalid JSON'; }
+check "a broken configuration is named as such" names_broken_file
 push site:live two
 check "a moved tag changes nothing by itself" deploys '/shop/site: unchanged' --dry-run
 check "--pull leaves a service whose tag has not moved" deploys '/shop/step: unchanged' --pull --dry-run

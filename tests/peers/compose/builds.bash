@@ -12,6 +12,12 @@ layers_of() { echo "$dir/machine-$1/lib/platformd/master/images"; }
 layer_count() { find "$(layers_of "$1")" -maxdepth 1 -name '*.gz' | wc -l; }
 stored_images() { platformd images list -o json | jq .images; }
 has_all_layers() { [ "$(layer_count "$1")" = "$(layer_count "$2")" ]; }
+# Prints how many images the laptop's engine exports during the command.
+count_exports() { # count_exports COMMAND...
+    local since=$EPOCHREALTIME
+    quietly "$@"
+    count_lines laptop docker events --since "$since" --until "$EPOCHREALTIME" --filter event=save
+}
 has_problem() { platformd status -o json | jq -e --arg code "$1" 'any(.cluster.problems[]; .code == $code)'; }
 
 install_and_isolate_builds() { # install_and_isolate_builds SCRIPT
@@ -69,7 +75,11 @@ check_builds() {
     for number in 2 3; do expect "agent $number runs an instance" 1 count_lines container "$number" /site/web; done
     before=$(containers)
     expect_match "an unchanged build sends nothing" '*sent 0 of 2 layers*' as_deployer deploy compose.yaml
+    expect "and exports nothing" 0 count_exports as_deployer deploy compose.yaml
     expect "and restarts nothing" "$before" containers
+    expect "a push to another path exports nothing" 0 count_exports as_deployer images push site-web --app /site/copy
+    printf '%s\n' 'FROM site-web' 'USER nobody' | quietly laptop docker build --tag site-other -
+    expect "an image that only has the same layers is exported" 1 count_exports as_deployer images push site-other
 
     echo "COPY missing /" >>Dockerfile
     expect_failure "a failed build names its place" '*compose.yaml:4: the build of web failed*' as_deployer deploy compose.yaml

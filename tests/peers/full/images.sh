@@ -1,6 +1,6 @@
 #!/bin/bash
 # The checks of ../images.sh, with containerd's image store on one agent and BuildKit on the laptop. Also the guide, the keys of
-# `build` that need BuildKit, Podman as the builder, a push of 1 GB, and a restore without layers.
+# `build` that need BuildKit, a selected builder, zstd, two platforms, Podman as the builder, a push of 1 GB, and a restore without layers.
 # Arguments choose some of the checks, such as large_push.
 # ENGINE_PACKAGES names a directory that keeps Docker's packages for the next run, and LARGE_MIB the size of the large image.
 set -euo pipefail
@@ -14,11 +14,11 @@ source tests/peers/compose/builds.bash
 # shellcheck source=tests/peers/full/engine.bash
 source tests/peers/full/engine.bash
 if [ "${1:-}" != inside ]; then
-    export PARTS=${*:-guide builds scopes buildkit podman large_push rollback_after_losses restore}
+    export PARTS=${*:-guide builds scopes buildkit selected_builder zstd platforms podman large_push rollback_after_losses restore}
     export ENGINE_PACKAGES=${ENGINE_PACKAGES:-$dir/engine}
     [ -d "$ENGINE_PACKAGES" ] || unpack_engine ||
         not_run "cannot download Docker from Debian's unstable release"
-    install_from_debian "has_programs podman" podman || not_run "cannot install Podman"
+    install_from_debian "has_programs podman socat" podman socat || not_run "cannot install Podman and socat"
     install_and_isolate_builds tests/peers/full/images.sh
 fi
 repository=$PWD
@@ -62,6 +62,65 @@ YAML
         laptop platformd job run --local-image kit-app -- cat /result
     expect_match "BuildKit's cache changes nothing" '*/kit/app: unchanged*' laptop platformd deploy --dry-run compose.yaml
     quietly platformd delete --yes kit
+}
+
+# The BuildKit of machine 3 is the laptop's remote builder.
+check_selected_builder() {
+    mkdir "$dir/ci"
+    cd "$dir/ci"
+    on 3 env BUILDX_BUILDER=default socat "UNIX-LISTEN:$dir/builder.sock,fork" "EXEC:docker buildx dial-stdio" 2>"$dir/builder.out" &
+    wait_for 10 "the builder listens" test -S "$dir/builder.sock"
+    quietly laptop docker buildx create --name far --driver remote "unix://$dir/builder.sock"
+    cp "$(command -v busybox)" .
+    printf '%s\n' 'FROM scratch' 'COPY busybox /' >Dockerfile
+    echo "services: {base: {build: {cache_to: ['type=local,dest=$dir/cache']}, scale: 0}}" >compose.yaml
+    expect_match "BUILDX_BUILDER selects the builder" '*building with "far"*sent 1 of 1*' laptop env BUILDX_BUILDER=far platformd deploy .
+    [ -e "$dir/cache/index.json" ] || fail "the builder has written no cache"
+    quietly laptop docker buildx use far
+    expect_match "so does buildx use" '*building with "far"*sent 0 of 1*' laptop platformd deploy .
+    cat >compose.override.yaml <<'YAML'
+services:
+  child: {build: {dockerfile_inline: FROM ci-base}, scale: 0}
+  local: {build: {dockerfile_inline: "FROM python:3.13-slim"}, scale: 0}
+YAML
+    expect_match "Docker's own builder takes the builds that need its images" \
+        '*cannot read the image of base; building child*has failed*building local with*' laptop platformd deploy .
+    quietly laptop docker buildx rm far
+    quietly platformd delete --yes ci
+}
+
+# Builds an image on machine 3, so that the laptop has its layers only as the options make them.
+load_foreign_image() { # load_foreign_image NAME COMPRESSION OPTION...
+    mkdir "$dir/$1"
+    cd "$dir/$1"
+    cp "$(command -v busybox)" .
+    echo "$1" >word
+    printf '%s\n' 'FROM scratch' 'COPY busybox word /' >Dockerfile
+    quietly here_on 3 docker build --output "type=oci,name=$1,dest=$dir/$1.tar,compression=$2" "${@:3}" .
+    quietly laptop docker load --input "$dir/$1.tar"
+}
+
+check_zstd() {
+    load_foreign_image packed zstd
+    printf '%s\n' 'FROM packed' 'COPY word /copy' >Dockerfile
+    echo 'services: {app: {build: ., scale: 0}}' >compose.yaml
+    quietly laptop platformd deploy compose.yaml
+    expect "a base image with zstd runs" packed laptop platformd job run --local-image packed-app -- /busybox cat /word
+    quietly platformd delete --yes packed
+}
+
+# This machine cannot be a laptop of another architecture, so a script gives the engine that preference.
+check_platforms() {
+    local own
+    own=$(dpkg --print-architecture)
+    load_foreign_image both gzip --platform "linux/s390x,linux/$own"
+    cat >./docker <<SCRIPT
+#!/bin/bash
+[[ \$* == *--platform* ]] || set -- "\${@:1:\$#-2}" --platform=linux/s390x "\${@: -2}"
+exec $(command -v docker) "\$@"
+SCRIPT
+    chmod +x docker
+    expect_match "a push takes the agents' platform" "*/both:$own-*" laptop env "PATH=$PWD:$PATH" platformd images push both
 }
 
 check_podman() {
