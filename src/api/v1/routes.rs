@@ -433,7 +433,7 @@ pub(crate) fn all() -> Vec<Route> {
             .served_by(AnyMaster),
         route("GET /v1/tasks/{task}/logs", View, logs::stream, "Read the output of a task")
             .scoped(Handler)
-            .query(LOG_QUERY)
+            .query("follow tail since previous timestamps masked")
             .ok(TEXT)
             .served_by(AnyMaster),
         route("GET /v1/tokens", Admin, tokens::list, "List tokens").query("stale").ok("TokenList"),

@@ -23,6 +23,7 @@ const LOOKS = {
   agent_unavailable: ['unreachable', 'is not connected'],
   datacenter_unreachable: ['unreachable', 'is unreachable'],
   agent_failing_starts: ['unhealthy', 'fails to start tasks'],
+  app_out_of_memory: ['unhealthy', 'ran out of memory'],
   job_failing: ['unhealthy', 'has failed'],
   app_pending: ['pending', 'has pending instances'],
   upgrade_rolled_back: ['warning', 'could not be upgraded'],
