@@ -32,6 +32,10 @@ impl KillDeadlines {
         request
     }
 
+    pub(crate) fn contains(&self, task: &TaskId) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains_key(task)
+    }
+
     pub(crate) fn remove(&self, task: &TaskId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
     }

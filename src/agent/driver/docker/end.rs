@@ -1,5 +1,7 @@
 //! Waits for containers to exit, and determines the cause.
 
+mod outside_stop;
+
 use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerState};
@@ -31,12 +33,19 @@ impl DockerDriver {
         loop {
             let result = match self.find(handle).await {
                 Ok(found) if has_ended(&found.inspect) => {
+                    let labels = found.inspect.config.as_ref().and_then(|config| config.labels.as_ref());
+                    let is_in_project = labels
+                        .is_some_and(|labels| labels.contains_key(super::project_network::LABEL_NETWORK));
+                    let id = found.id.clone();
                     let ended = self.describe_end(handle, found).await;
                     if was_down
                         && !ended.exit.out_of_memory
                         && self.engine.stops_containers_on_restart().await
                     {
                         return Err(DriverError::Interrupted("the Docker engine was restarted"));
+                    }
+                    if is_in_project && !self.kill_deadlines.contains(&handle.task) {
+                        return self.check_outside_stop(&id, ended, was_running).await;
                     }
                     return Ok(ended);
                 }

@@ -23,7 +23,7 @@ use platformd_core::domain::{LaunchProject, TaskId};
 const LABEL_DIR: &str = "platformd.dir";
 const LABEL_PROJECT: &str = "platformd.project";
 /// On containers: the name of their project's network.
-const LABEL_NETWORK: &str = "platformd.network";
+pub(super) const LABEL_NETWORK: &str = "platformd.network";
 /// Source: `HOST_NAME_MAX` in gethostname(2), without the terminating NUL byte.
 const HOST_NAME_BYTES_MAX: usize = 63;
 const DEFAULT_MTU: u32 = 1500;
