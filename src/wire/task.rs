@@ -211,6 +211,7 @@ mod tests {
             has_volumes: false,
             is_finished: false,
             has_failed: false,
+            retries: None,
             pull: None,
         }
     }

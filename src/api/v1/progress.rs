@@ -115,6 +115,10 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
             let running = state.app_deployments(app).next().map(|it| it.id.as_str());
             progress::follow_running(&mut change, &row.version.to_string(), running);
         }
+        // It may fail only because its dependencies are still starting.
+        if failures::is_ahead_of_step(state, app) {
+            change.cursor.failures = 0;
+        }
         let (facts, is_deletion) = (facts(state, &change, now), change.kind == ChangeKind::Deletion);
         let is_counted = |row: &&InstanceRow| change.kind == ChangeKind::Scale || !state.is_outdated(row);
         let rows = state.app_instances(app).filter(|row| state.is_not_listening(row, now));
@@ -126,6 +130,13 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         if progress.outcome == Outcome::Running
             && !can_roll_back
             && let Some(reason) = state.pull_failure(app)
+        {
+            (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
+        }
+        if progress.outcome == Outcome::Running
+            && !is_deletion
+            && progress.cursor.output_awaited_since.is_none()
+            && let Some(reason) = failures::final_exit(state, app, &progress.deployment)
         {
             (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
         }
@@ -202,7 +213,11 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
             fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),
             has_attempts_left: current.spec.max_attempts().is_some()
                 && row.has_failed_run
-                && running.is_some(),
+                && running.is_some()
+                || current.spec.restart_policy().is_some()
+                    && state
+                        .app_instances(app)
+                        .any(|it| !state.is_outdated(it) && (it.has_failed || it.retries.is_some())),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }

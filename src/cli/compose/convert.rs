@@ -6,6 +6,8 @@ mod draft;
 mod field;
 pub mod files;
 mod front_door;
+mod ignored;
+mod lifecycle;
 mod mounts;
 mod networks;
 mod ports;
@@ -98,6 +100,8 @@ pub struct Cluster {
     pub can_record_directories: bool,
     /// Whether the masters know the options of upgrades that came with 0.4.0. `None` without a cluster.
     pub has_safeguards: Option<bool>,
+    /// What has yet to be upgraded to 0.4.0. Until then, keys and mounts keep the meaning that they had in 0.3.0.
+    pub outdated: Option<String>,
     pub has_memory_quota: bool,
     /// The host name of each agent, which is often an address, and the name of its machine.
     pub machines: BTreeMap<String, String>,
@@ -245,7 +249,9 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         check_keys(service);
         let mut app = Draft::new(id.clone(), service, inputs);
         app.add_labels();
-        app.add_image(is_complete, converted.builds.iter().any(|build| build.apps.contains(id)));
+        let is_built = converted.builds.iter().any(|build| build.apps.contains(id));
+        app.warn_about_ignored_keys(is_built);
+        app.add_image(is_complete, is_built);
         app.add_command();
         app.add_environment(&secret_variables);
         app.add_options();

@@ -59,7 +59,7 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
         disk: _, gpus: _, limits: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _,
         role: _, backoff: _, health_checks: _, readiness_checks: _, dependencies: _, upgrade: _, labels: _,
         kill_grace: _, kill_selection: _, unreachable: _, tty: _, residency: _, checks_name_host: _, port_origins: _,
-        completion: _, like: _, has_console: _, backup: _,
+        completion: _, like: _, has_console: _, backup: _, lifecycle: _,
     } = spec;
     let (docker, volumes) = match container {
         Some(Container { docker, volumes, kind: _, port_mappings: _ }) => {

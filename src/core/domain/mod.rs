@@ -34,6 +34,7 @@ pub mod instance;
 pub mod job;
 pub mod launch;
 pub mod level;
+pub mod lifecycle;
 pub mod like;
 mod log_sink;
 mod machine;

@@ -232,6 +232,9 @@ pub struct Rollout {
     /// Whether new instances get time to open their ports even if no old one listens. Set only with `healthyDeadlineSeconds`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expects_listening: bool,
+    /// From level 7 on. A rollback keeps that of the upgrade which it replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_predecessor: Option<super::lifecycle::EndedPredecessor>,
 }
 
 impl Rollout {

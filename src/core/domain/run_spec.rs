@@ -9,6 +9,7 @@ use super::artifact::Artifact;
 use super::constraint::Constraint;
 use super::container::{Container, FileKey, Network, PortDefinition};
 use super::health_check::HealthCheck;
+use super::lifecycle::{Lifecycle, REPLICAS_LABEL};
 use super::pod::PodSpec;
 use super::policy::{Backoff, KillSelection, UnreachableStrategy, UpgradeStrategy};
 use super::preferences::{Preferences, Strategy, ValueMatch};
@@ -108,6 +109,8 @@ pub struct RunSpec {
     /// Needs [`super::Level::V0_3`] of the masters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupOptions>,
+    #[serde(skip_serializing_if = "Lifecycle::is_default")]
+    pub lifecycle: Lifecycle,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -164,6 +167,7 @@ impl Default for RunSpec {
             like: None,
             has_console: false,
             backup: None,
+            lifecycle: Lifecycle::default(),
         }
     }
 }
@@ -171,7 +175,7 @@ impl Default for RunSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecChange {
     Nothing,
-    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions), [`Residency`] or `backup` changed.
+    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions), [`Residency`], [`Lifecycle`] or `backup` changed.
     Scale,
     /// Anything else changed, so all instances are replaced.
     Replace,
@@ -207,10 +211,15 @@ impl RunSpec {
         scaled.backup.clone_from(&self.backup);
         scaled.checks_name_host = self.checks_name_host;
         scaled.port_origins.clone_from(&self.port_origins);
-        // It concerns only what clients print, so a database gains it without a restart.
-        scaled.labels.remove(HIDDEN_FIELDS_LABEL);
-        if let Some(paths) = self.labels.get(HIDDEN_FIELDS_LABEL) {
-            scaled.labels.insert(HIDDEN_FIELDS_LABEL.to_owned(), paths.clone());
+        scaled.lifecycle.clone_from(&self.lifecycle);
+        // A service that has finished must not run again because it becomes a singleton, which stops first.
+        if self.lifecycle.is_singleton != old.lifecycle.is_singleton {
+            scaled.upgrade = self.upgrade;
+        }
+        // They concern only clients, so a database gains them without a restart.
+        for label in [HIDDEN_FIELDS_LABEL, REPLICAS_LABEL] {
+            scaled.labels.remove(label);
+            scaled.labels.extend(self.labels.get(label).map(|value| (label.to_owned(), value.clone())));
         }
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }

@@ -49,7 +49,7 @@ impl Serialize for SparseSpec<'_> {
             cmd args user env env_secrets secrets secret_revisions env_keys fetch instances cpus mem disk gpus limits
             executor constraints placement accepted_resource_roles role container networks port_definitions
             require_ports backoff health_checks readiness_checks dependencies upgrade labels kill_grace kill_selection
-            unreachable tty residency pod checks_name_host port_origins completion like has_console backup
+            unreachable tty residency pod checks_name_host port_origins completion like has_console backup lifecycle
         )
     }
 }

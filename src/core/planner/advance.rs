@@ -25,6 +25,9 @@ pub fn advance(
         // The actions of a step run in parallel, so do not stop at the first unfinished one.
         let unfinished = step.actions.iter().filter(|action| !planner.advance(action)).count();
         if unfinished > 0 {
+            if at == deployment.steps_done {
+                planner.start_early();
+            }
             break;
         }
         intents.push(Intent::FinishStep { deployment: deployment.id.clone(), step: at });
@@ -56,7 +59,7 @@ fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {
 
 impl StepPlanner<'_> {
     /// Returns whether the action is finished.
-    fn advance(&mut self, action: &Action) -> bool {
+    pub(super) fn advance(&mut self, action: &Action) -> bool {
         match (action.kind, self.state.current(&action.app)) {
             (ActionKind::Start, _) => true,
             // The app is removed when this step begins.
@@ -171,7 +174,7 @@ impl StepPlanner<'_> {
 
     fn are_new_serving(&self, app_instances: &AppInstances<'_>) -> bool {
         let mut new = app_instances.counted.iter().filter(|row| row.version >= self.deployment.version);
-        new.all(|row| serves(self.state, row))
+        new.all(|row| serves(self.state, row) || self.state.has_tolerated_failure(row))
     }
 
     /// Instances of a removed app with the same id, if this deployment recreated the app.

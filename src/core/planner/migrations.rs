@@ -1,4 +1,4 @@
-//! What follows when an app with `maxAttempts`, such as a migration, fails.
+//! What follows when an app with `maxAttempts`, such as a migration, or one with a restart policy fails for good.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,15 @@ pub(super) fn remaining_apps(deployment: &DeploymentRow) -> impl Iterator<Item =
 
 /// Why the current configuration of an app gets no further attempt.
 pub(super) fn final_failure(state: &ClusterState, app: &AppId) -> Option<String> {
+    if let Some(policy) = state.current(app).filter(|it| it.spec.instances > 0)?.spec.restart_policy() {
+        let version = state.apps.get(app)?.version;
+        let mut failed = state.app_instances(app).filter(|row| row.has_failed && row.version >= version);
+        let task = failed.find(|row| !state.has_tolerated_failure(row))?.task.as_ref()?;
+        return Some(format!(
+            "it has ended on {}, and has 'restart: {policy}': {}",
+            task.hostname, task.status.message
+        ));
+    }
     state.apps.get(app).filter(|row| row.last_failure.is_some() || row.has_failed_run)?;
     state.current(app).filter(|current| current.is_migration() && current.spec.instances > 0)?;
     let row = state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?;
@@ -35,7 +44,10 @@ pub(super) fn blocked_apps<'a>(
     continued: &BTreeSet<&AppId>,
 ) -> BTreeSet<&'a AppId> {
     let is_given_up = |app: &&AppId| {
-        !continued.contains(app) && state.current(app).is_some_and(|it| it.spec.max_attempts().is_some())
+        !continued.contains(app)
+            && state
+                .current(app)
+                .is_some_and(|it| it.spec.max_attempts().is_some() || final_failure(state, app).is_some())
     };
     let (mut next, mut blocked) =
         (Vec::from_iter(remaining_apps(failed).filter(is_given_up)), BTreeSet::new());
@@ -43,7 +55,14 @@ pub(super) fn blocked_apps<'a>(
         let is_awaited = |id: &String| id == awaited.as_str() || is_in_group(awaited.as_str(), id);
         // The chain may lead through unchanged apps of the project.
         for app in remaining_apps(failed).chain(state.apps_in_group(awaited.parent())) {
-            if state.current(app).is_some_and(|it| it.spec.dependencies.iter().any(is_awaited))
+            // An app that is not blocked itself has started, which is all that a dependency with a timeout needs.
+            let needs_more = |it: &AppVersion| {
+                blocked.contains(awaited)
+                    || !it.spec.lifecycle.dependency_timeouts.contains_key(awaited.as_str())
+            };
+            if state
+                .current(app)
+                .is_some_and(|it| it.spec.dependencies.iter().any(is_awaited) && needs_more(it))
                 && blocked.insert(app)
             {
                 next.push(app);
@@ -53,7 +72,7 @@ pub(super) fn blocked_apps<'a>(
     remaining_apps(failed).filter(|app| blocked.contains(app)).collect()
 }
 
-/// The failed migrations that run again with these edits: those that are deployed again, and those for which an app waits
+/// The failed migrations and other apps that run again with these edits: those that are deployed again, and those for which an app waits
 /// that is started.
 pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)]) -> Vec<&'a AppVersion> {
     let mut retried = Vec::new();
@@ -68,8 +87,7 @@ pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)])
         // After a rollback the app has its earlier version, which must not run unless it is deployed.
         let has_failed = |app| state.app_instances(app).any(|row| row.has_failed);
         if instances > 0
-            && current.is_migration()
-            && ((is_deployed && row.has_failed_run) || has_failed(&row.id))
+            && ((current.is_migration() && is_deployed && row.has_failed_run) || has_failed(&row.id))
         {
             retried.push(current);
         }

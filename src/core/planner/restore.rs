@@ -87,7 +87,9 @@ pub(super) fn roll_back(
             continued.remove(other);
             changes.push(change);
             actions.push(action(other, ActionKind::Scale));
-            kept.push(format!("; {other} is not started, since it waits for a migration"));
+            let has_policy = state.current(app).is_some_and(|it| it.spec.restart_policy().is_some());
+            let awaited = if has_policy { "a service that has not succeeded" } else { "a migration" };
+            kept.push(format!("; {other} is not started, since it waits for {awaited}"));
         }
     }
     // `DeploymentRow::touches` searches them by app.

@@ -151,7 +151,14 @@ pub fn rollout_failure(
         return Ok(None);
     }
     let attempts = current.spec.max_attempts().unwrap_or(1).saturating_mul(target);
-    if failures_of_version(state, row, rollout, target, now) >= attempts.max(FAILURES_MIN) {
+    // The restart policy decides about these, in `final_failure`.
+    let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
+    let exits =
+        new.map(|row| row.retries.map_or(0, |count| u32::from(count.get())) + u32::from(row.has_failed));
+    let exits = current.spec.restart_policy().map_or(0, |_| exits.fold(0, u32::saturating_add));
+    if failures_of_version(state, row, rollout, target, now).saturating_sub(exits)
+        >= attempts.max(FAILURES_MIN)
+    {
         let last = row.last_failure.as_ref().filter(|failure| failure.version >= current.last_config_change);
         let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));

@@ -65,7 +65,7 @@ fn was_ready(row: &InstanceRow) -> bool {
 ///
 /// An app that never listens on its ports is never reported as ready. Its instances only have to run for some time.
 fn ready_at(state: &ClusterState, row: &InstanceRow, app_listens: bool) -> Option<Timestamp> {
-    if row.is_finished {
+    if row.is_finished || state.has_tolerated_failure(row) {
         return Some(row.pending_since);
     }
     let task = row.task.as_ref().filter(|_| state.serves(row))?;
@@ -90,6 +90,10 @@ impl StepPlanner<'_> {
         let Some(rollout) = self.state.apps.get(app).and_then(|row| row.rollout.as_ref()) else {
             return false;
         };
+        // It may still be running.
+        if app_version.spec.lifecycle.is_singleton && self.state.app_instances(app).any(is_unreachable) {
+            return false;
+        }
         if rollout.paused.is_some() {
             self.replace_stopped(app, app_version);
             return false;
@@ -195,7 +199,7 @@ impl StepPlanner<'_> {
     }
 
     /// Whether `at` has passed. If not, schedules the next check.
-    fn is_due(&mut self, at: Timestamp) -> bool {
+    pub(super) fn is_due(&mut self, at: Timestamp) -> bool {
         if at > self.now {
             self.check_again_at(at);
         }

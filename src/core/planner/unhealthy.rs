@@ -31,7 +31,7 @@ impl UnhealthyInstances {
         let failed = app_instances
             .counted
             .iter()
-            .filter_map(|row| row.task.as_ref().filter(|task| has_failed(task) && !state.has_data_work(row)));
+            .filter_map(|row| row.task.as_ref().filter(|task| has_failed(task) && can_replace(state, row)));
         let (mut served, never_ready): (Vec<&TaskRow>, Vec<&TaskRow>) =
             failed.partition(|task| task.ready_at.is_some());
         // Tasks that were never ready have no traffic, so all of them can stop at once.
@@ -49,6 +49,12 @@ impl UnhealthyInstances {
         served.sort_by_key(|task| task.failed_check().and_then(|result| result.last_success));
         self.to_replace.extend(served.into_iter().take(count).map(|task| task.id.clone()));
     }
+}
+
+/// A replacement would get around a limit of restarts. An upgrade with a start period needs the kill to fail.
+fn can_replace(state: &ClusterState, row: &InstanceRow) -> bool {
+    let is_limited = state.restart_policy(row).is_some_and(|policy| policy.retries.is_some());
+    !state.has_data_work(row) && (!is_limited || state.start_period(row).is_some())
 }
 
 fn has_failed(task: &TaskRow) -> bool {

@@ -10,7 +10,7 @@ const LONG_WORK: Duration = Duration::from_secs(60);
 
 impl ClusterState {
     /// An instance keeps its version when only options of upgrades change, but follows the new ones.
-    fn effective_spec(&self, row: &InstanceRow) -> Option<&RunSpec> {
+    pub(super) fn effective_spec(&self, row: &InstanceRow) -> Option<&RunSpec> {
         let current = self.current(&row.app).filter(|current| row.version >= current.last_config_change);
         current.or_else(|| self.app_version_of(row)).map(|version| &version.spec)
     }

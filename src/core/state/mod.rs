@@ -41,6 +41,7 @@ mod recoveries;
 pub mod refusal;
 mod releases;
 mod requests;
+mod restarts;
 pub mod rows;
 mod scoped;
 mod sealed;

@@ -151,6 +151,7 @@ fn compact(
         has_volumes,
         is_finished,
         has_failed,
+        retries,
         pull,
     } = row;
     let uuid = id.uuid(app)?;
@@ -160,6 +161,7 @@ fn compact(
         || *has_volumes
         || *is_finished
         || *has_failed
+        || retries.is_some()
         || pull.is_some()
     {
         return None;
@@ -362,6 +364,7 @@ impl Unpacker {
             has_volumes: false,
             is_finished: false,
             has_failed: false,
+            retries: None,
             pull: None,
         })
     }

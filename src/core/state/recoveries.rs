@@ -202,7 +202,10 @@ impl ClusterState {
                 return held.is_migration() && !it.is_migration() && it.spec.stays_with_data();
             }
             let counted = || self.app_instances(&it.app).filter(|row| row.is_counted());
-            let serves = |row| self.serves(row) && !(it.is_migration() && self.awaits_upgrade(row));
+            let serves = |row| {
+                self.has_tolerated_failure(row)
+                    || self.serves(row) && !(it.is_migration() && self.awaits_upgrade(row))
+            };
             let needs_all = it.is_migration() || it.app == **owner;
             self.recoveries.held_apps.contains(&it.app)
                 || !counted().any(serves)

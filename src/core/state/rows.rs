@@ -242,9 +242,12 @@ pub struct InstanceRow {
     /// Its task has exited with 0, and its app has a `completion` (`RecordStatuses`). It still counts, and gets no other task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_finished: bool,
-    /// Its tasks have used up `maxAttempts` (`RecordStatuses`). It still counts, and gets no other task.
+    /// Its tasks have used up `maxAttempts` or its restart policy (`RecordStatuses`). It still counts, and gets no other task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
+    /// How often a restart policy with a limit has let it start again (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<std::num::NonZeroU16>,
     /// Of the images of its successor (`RecordPull`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<Box<super::RecordedPull>>,

@@ -50,7 +50,7 @@ pub(super) fn launch(
         // Not sent to agents.
         instances: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _, role: _,
         require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _, completion: _,
-        backup: _,
+        backup: _, lifecycle: _,
     } = spec;
     let app_version = state.app_version_of(row)?;
     let mut health_checks = checks(spec, ports, app_version.spec.pod.is_some());

@@ -93,6 +93,9 @@ fn health<'a>(
         && current.is_migration()
         && deploying_since.is_none()
         && !instances.iter().any(|it| it.is_live() || it.is_pending());
+    // Nothing replaces it, so other replicas must not hide it.
+    let has_failed = has_failed
+        || !current.is_migration() && deploying_since.is_none() && instances.iter().any(|it| it.has_failed);
     let failure = failure.or(row.last_failure.as_ref().filter(|_| has_failed));
     let status = match () {
         () if unknown_tasks > 0 => AppStatus::Differs,

@@ -26,5 +26,6 @@ fn level(spec: &RunSpec) -> Level {
     let judging = judging.into_iter().chain(spec.upgrade.options.min_requests().map(|_| Level::V0_3));
     let judging = judging.chain(spec.backup.as_ref().map(|_| Level::V0_3));
     let judging = judging.chain(spec.upgrade.options.has_safeguards().then_some(Level::V0_4));
+    let judging = judging.chain((!spec.lifecycle.is_default()).then_some(Level::V0_4));
     patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
 }

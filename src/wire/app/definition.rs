@@ -101,6 +101,7 @@ pub(in super::super) fn read_app(
     read_placement(&mut fields, &mut spec, &group);
     read_policies(&mut fields, &mut spec);
     spec.dependencies = read_dependencies(&mut fields, &group);
+    spec.lifecycle = super::lifecycle::read(&mut fields, &spec, &group);
     spec.placement = placement::read(&mut fields, &group);
     let settings = network::read(&mut fields);
     spec.container = settings.container;
@@ -128,7 +129,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         cmd, args, user, fetch, instances, cpus, mem, disk, gpus, limits, executor, constraints, placement,
         accepted_resource_roles, role, container, networks, port_definitions, require_ports, backoff,
         health_checks, readiness_checks, dependencies, upgrade, labels, kill_grace, kill_selection,
-        unreachable, tty, residency, pod, completion, backup,
+        unreachable, tty, residency, pod, completion, backup, lifecycle,
         // Written by `inputs`.
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
@@ -179,6 +180,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         "completion",
         COMPLETIONS.iter().find(|(_, it)| Some(*it) == *completion).map(|(name, _)| json!(name)),
     );
+    put("lifecycle", super::lifecycle::write(lifecycle));
     put("tty", tty.then_some(Value::Bool(true)));
     put("containers", pod.as_ref().map(|pod| json!(containers_json(pod))));
     put("portDefinitions", is_host.then(|| port_definitions.iter().map(encode::port_definition).collect()));

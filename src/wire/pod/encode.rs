@@ -31,6 +31,7 @@ pub fn definition_json(id: &str, spec: &RunSpec) -> Map<String, Value> {
         // Set by the masters, or derived from the containers.
         secret_revisions: _, cpus: _, mem: _, disk: _, gpus: _, container: _, port_definitions: _,
         health_checks: _, kill_grace: _, checks_name_host: _, port_origins: _, completion: _, backup: _,
+        lifecycle: _,
         // Only jobs have these.
         like: _, has_console: _,
         // Only containers or apps have these.
@@ -127,6 +128,7 @@ fn container(container: &ContainerSpec) -> Value {
         env_keys: _, secrets: _, secret_revisions: _, instances: _, executor: _, constraints: _, placement: _,
         accepted_resource_roles: _, role: _, networks: _, require_ports: _, backoff: _, readiness_checks: _,
         dependencies: _, upgrade: _, kill_selection: _, unreachable: _, residency: _, pod: _, checks_name_host: _, port_origins: _, completion: _, backup: _,
+        lifecycle: _,
         // Only jobs have these.
         like: _, has_console: _,
     } = spec;

@@ -2,6 +2,7 @@
 
 mod resources;
 mod restored;
+mod lifecycle;
 mod secret_variables;
 
 use std::process::Stdio;

@@ -47,3 +47,22 @@ pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) ->
     }
     Some(Note::new(NoteCode::ServiceDown, message))
 }
+
+/// Whether the app has `dependencyTimeouts`, and its deployment still waits for an earlier step.
+pub(super) fn is_ahead_of_step(state: &ClusterState, app: &AppId) -> bool {
+    let mut later =
+        state.app_deployments(app).flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize + 1));
+    state.current(app).is_some_and(|it| !it.spec.lifecycle.dependency_timeouts.is_empty())
+        && later.any(|step| step.actions.iter().any(|action| action.app == *app))
+}
+
+/// Why an instance stays stopped. `None` until the rest of the deployment is done.
+pub(super) fn final_exit(state: &ClusterState, app: &AppId, deployment: &str) -> Option<String> {
+    let policy = state.current(app)?.spec.restart_policy()?;
+    let task =
+        state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?.task.as_ref()?;
+    let is_done = state.deployments.values().all(|row| row.id.as_str() != deployment);
+    is_done.then(|| {
+        format!("{}; with 'restart: {policy}', it runs again at the next deploy", task.status.message)
+    })
+}

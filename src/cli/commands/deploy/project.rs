@@ -17,8 +17,8 @@ use crate::compose::project::{Project, Selection};
 use crate::documents::directory::Directory;
 use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
-use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
+use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code, local_images};
 use platformd_base::env::text;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
@@ -138,6 +138,11 @@ impl LoadedProject {
             Ok(cluster) => Cluster { api_ports, ..cluster },
             Err(error) => return self.check_files().and(Err(error)),
         };
+        if let Some(outdated) = &cluster.outdated {
+            print_note(&format!(
+                "until {outdated} 0.4.0, restart, depends_on, container_name and relative mounts mean what they did in 0.3.0"
+            ));
+        }
         let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags, &BTreeMap::new());
         report(&problems)?;
         self.check_omitted(master, &converted, &cluster, force)?;

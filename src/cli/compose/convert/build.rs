@@ -57,10 +57,20 @@ pub(super) fn plan(
         .map(|it| (it.key, it.get("image").text().unwrap_or_else(|| default_tag(it))))
         .collect();
     let mut builds: Vec<Build> = Vec::new();
+    let dependencies: BTreeMap<_, _> =
+        waiting.iter().map(|it| (it.key, all_dependencies(root, it.key))).collect();
     while !waiting.is_empty() {
         let is_ready =
             |service: &Field| needed(*service).iter().all(|name| waiting.iter().all(|it| it.key != name));
-        let service = waiting.remove(waiting.iter().position(is_ready).unwrap_or_else(|| {
+        // A Dockerfile may start from the image of a dependency.
+        let is_next = |service: &Field| {
+            is_ready(service)
+                && dependencies
+                    .get(service.key)
+                    .is_none_or(|all| waiting.iter().all(|it| !all.contains(it.key)))
+        };
+        let next = waiting.iter().position(is_next).or_else(|| waiting.iter().position(is_ready));
+        let service = waiting.remove(next.unwrap_or_else(|| {
             waiting
                 .iter()
                 .take(1)
@@ -92,6 +102,18 @@ pub(super) fn plan(
         }
     }
     builds
+}
+
+/// Includes those that it has through other services.
+fn all_dependencies<'a>(root: Field<'a>, service: &str) -> BTreeSet<&'a str> {
+    let direct = |name: &str| root.get("services").get(name).get("depends_on").entries();
+    let (mut found, mut next) = (BTreeSet::new(), direct(service));
+    while let Some(dependency) = next.pop() {
+        if found.insert(dependency.key) {
+            next.extend(direct(dependency.key));
+        }
+    }
+    found
 }
 
 /// The services whose images are contexts of this one's build.

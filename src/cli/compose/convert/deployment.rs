@@ -6,6 +6,7 @@ use super::EXTENSION;
 use super::draft::Draft;
 use super::field::Field;
 use platformd_core::domain::AccessRole;
+use platformd_core::domain::lifecycle::REPLICAS_LABEL;
 
 /// Compose reserves nothing, and an app has to reserve something.
 const CPUS: f64 = 0.01;
@@ -24,10 +25,11 @@ impl<'a> Draft<'a> {
             None | Some("replicated" | "replicated-job") => {}
             Some(_) => mode.error("expected replicated, replicated-job or global"),
         }
-        // Without a number, an app keeps the one that it has, or had before it was stopped.
+        // Without a number, an app keeps the one that it has, or had before it was stopped, unless the file had set that.
         let earlier = self.inputs.cluster.instances_before_stop.get(&self.id).map_or(1, |count| *count);
         let restart = self.current.filter(|it| it.instances == 0 || it.is_on_every_agent()).map(|_| earlier);
-        if let Some(count) = replicas.integer::<u32>().or(restart) {
+        let reset = self.current.filter(|it| it.labels.contains_key(REPLICAS_LABEL)).map(|_| 1);
+        if let Some(count) = replicas.integer::<u32>().or(reset).or(restart) {
             self.set("/instances", count, replicas);
         }
     }

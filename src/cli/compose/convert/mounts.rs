@@ -445,6 +445,12 @@ fn read_host_path(path: &Path, item: Field) -> Option<Source> {
             "the propagation has no effect, so the container sees no file system that is mounted later",
         );
     }
+    item.get("bind")
+        .get("selinux")
+        .warn_if_set("has no effect on a path of the host; label it on the agents");
+    if !item.get("bind").get("recursive").is("enabled") {
+        item.get("bind").get("recursive").warn_if_set("has no effect; the mount includes those below it");
+    }
     // Agents follow no links, and /var/run is one.
     let path =
         path.strip_prefix("/var/run").map_or_else(|_| path.to_owned(), |rest| Path::new("/run").join(rest));

@@ -10,8 +10,8 @@ use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, s
 
 /// Docker's defaults.
 const STOP_SECONDS: u32 = 10;
-const CHECK_SECONDS: u32 = 30;
-const CHECK_RETRIES: u32 = 3;
+pub(super) const CHECK_SECONDS: u32 = 30;
+pub(super) const CHECK_RETRIES: u32 = 3;
 
 /// Compose replaces no container whose check fails, so files rarely have a `start_period` that suffices.
 pub(super) const GRACE_SECONDS_MIN: u32 = 300;

@@ -5,11 +5,13 @@ use serde_json::{Value, json};
 
 use super::draft::entry;
 use super::field::Field;
+use super::lifecycle::{self, CAPACITIES};
 use super::process::GRACE_SECONDS_MIN;
 use super::{Cluster, EXTENSION, Service};
 use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
+use platformd_core::domain::FAILURES_MIN;
+use platformd_core::domain::lifecycle::REPLICAS_LABEL;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
-use platformd_core::domain::{Completion, FAILURES_MIN, RunSpec};
 use platformd_wire::app::decode_app;
 
 const OPTIONS: [&str; 5] =
@@ -20,8 +22,11 @@ pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
     let is_gained = |field: &FieldChange| {
         let is_option =
             field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name));
-        field.from.is_null()
-            && (is_option || field.path.strip_prefix("/labels/") == Some(HIDDEN_FIELDS_LABEL))
+        let is_label =
+            matches!(field.path.strip_prefix("/labels/"), Some(HIDDEN_FIELDS_LABEL | REPLICAS_LABEL));
+        // Capacities change without new instances only together with `lifecycle`.
+        CAPACITIES.iter().any(|name| field.path.ends_with(name))
+            || field.from.is_null() && (is_option || is_label || field.path == "/lifecycle")
     };
     !change.replaces_instances && !change.fields.is_empty() && change.fields.iter().all(is_gained)
 }
@@ -29,7 +34,9 @@ pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
 /// `keys` is the map of all services.
 pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
     let specs = || services.iter().filter_map(|service| service.spec.as_ref());
-    if cluster.has_safeguards == Some(false) && specs().any(|spec| is_writer(spec) || is_migration(spec)) {
+    if cluster.has_safeguards == Some(false)
+        && specs().any(|spec| spec.is_writing_service() || spec.is_migration())
+    {
         keys.warn(
             "until all masters run 0.4.0, a service with data stops before its image is pulled and follows a moved tag, \
              and a migration is repeated if it fails and stopped if it is slow",
@@ -37,6 +44,9 @@ pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
     }
     if cluster.has_safeguards != Some(true) || keys.has_errors() {
         return;
+    }
+    if cluster.outdated.is_none() {
+        lifecycle::add(keys, services);
     }
     let all: Vec<_> = services.iter().map(|service| options(keys, service, services)).collect();
     for (service, options) in services.iter_mut().zip(all) {
@@ -50,14 +60,6 @@ pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
     }
 }
 
-fn is_writer(spec: &RunSpec) -> bool {
-    spec.is_exclusive_writer() || spec.is_resident()
-}
-
-fn is_migration(spec: &RunSpec) -> bool {
-    spec.completion == Some(Completion::Required)
-}
-
 fn options(keys: Field, service: &Service, all: &[Service]) -> Vec<(&'static str, Value)> {
     let (key, mut options) = (keys.get(&service.name), Vec::new());
     let Some(spec) = &service.spec else { return options };
@@ -65,14 +67,14 @@ fn options(keys: Field, service: &Service, all: &[Service]) -> Vec<(&'static str
         options.push(("keepImage", json!(true)));
     }
     let has_own_deadline = key.get(EXTENSION).get("upgradeStrategy").get("deadlineSeconds").is_set();
-    if (is_writer(spec) || is_migration(spec)) && !has_own_deadline {
+    if (spec.is_writing_service() || spec.is_migration()) && !has_own_deadline {
         options.push(("waitForDataWork", json!(true)));
     }
     let has_own_checks = key.get(EXTENSION).get("healthChecks").is_set();
     let has_check = !spec.health_checks.is_empty();
     let has_ports = spec.container.as_ref().is_some_and(|container| !container.port_mappings.is_empty());
     match key.get("healthcheck").get("start_period").seconds() {
-        _ if is_migration(spec) => options.push(("maxAttempts", json!(attempts(key)))),
+        _ if spec.is_migration() => options.push(("maxAttempts", json!(attempts(key)))),
         _ if has_own_checks => {}
         Some(seconds @ 1..) if has_check => options.push(("startPeriodSeconds", json!(seconds))),
         _ if (has_check || has_ports) && !has_own_deadline => {
@@ -92,10 +94,13 @@ fn keeps_image(keys: Field, service: &Service, all: &[Service]) -> bool {
         let policy = keys.get(&it.name).get("pull_policy").text();
         matches!(policy.as_deref(), None | Some("missing" | "if_not_present" | "build" | "never"))
     };
-    let keeps = |it: &Service| allows(it) && it.spec.as_ref().is_some_and(is_writer);
-    let Some(spec) = service.spec.as_ref().filter(|spec| is_migration(spec)) else { return keeps(service) };
+    let keeps = |it: &Service| {
+        allows(it)
+            && it.spec.as_ref().is_some_and(|spec| spec.is_writing_service() || spec.is_exclusive_writer())
+    };
+    let Some(spec) = service.spec.as_ref().filter(|spec| spec.is_migration()) else { return keeps(service) };
     let has_image =
-        |it: &&Service| it.spec.as_ref().is_some_and(|it| !is_migration(it) && it.image() == spec.image());
+        |it: &&Service| it.spec.as_ref().is_some_and(|it| !it.is_migration() && it.image() == spec.image());
     let mut others = all.iter().filter(has_image).peekable();
     if others.peek().is_some() { allows(service) && others.any(keeps) } else { keeps(service) }
 }

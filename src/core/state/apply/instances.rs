@@ -3,6 +3,7 @@
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
 use super::owner;
+use crate::domain::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow};
@@ -59,16 +60,20 @@ pub(super) fn insert_pending(
         has_volumes: false,
         is_finished: is_run_before(state, owner),
         has_failed: false,
+        retries: None,
         pull: None,
     };
     record.instance_event(&row, InstanceChange::Created);
     state.instances.insert(id.clone(), row);
 }
 
-/// Whether a rollback restores an app that must end. That version has done its work, such as a migration, before, unless
+/// Whether a rollback restores an app that must end, or had finished. That version has done its work before, unless
 /// the data was replaced since.
 fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
-    state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required))
+    let predecessor = state.apps.get(app).and_then(|row| row.rollout.as_ref()?.ended_predecessor);
+    let must_end =
+        state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required));
+    (must_end || predecessor == Some(EndedPredecessor::Finished))
         && state.app_deployments(app).any(|deployment| deployment.is_rollback)
         && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
 }

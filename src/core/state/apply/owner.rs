@@ -1,5 +1,7 @@
 //! Lets each kind of [`Owner`] react to changes of its instances.
 
+use std::num::NonZeroU16;
+
 use super::{Recorder, frameworks, jobs, tasks};
 use crate::domain::{AppId, Goal, InstanceId, Owner, TaskState};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
@@ -36,6 +38,7 @@ pub(super) fn record_task_end(
         Owner::App(_) => {
             tasks::record_end_in_app(state, row, task);
             record_failed_run(state, row, task);
+            apply_restart_policy(state, row, task);
             is_desired
         }
         Owner::Run(_) => is_desired && jobs::record_task_end(state, row, record),
@@ -64,10 +67,24 @@ fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow
     }
 }
 
+/// Only an exit of the task's own counts, so an instance returns after a reboot, a drain or a failed pull.
+fn apply_restart_policy(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
+    let has_exited = task.status.exit.is_some() && !task.is_stopping();
+    let Some(policy) = state.restart_policy(row).filter(|_| has_exited) else { return };
+    let Some(row) = state.instances.get_mut(&row.id) else { return };
+    let used = row.retries.map_or(0, NonZeroU16::get);
+    match (task.status.state, policy.retries) {
+        (TaskState::Failed, Some(limit)) if used < limit => row.retries = NonZeroU16::new(used + 1),
+        (TaskState::Failed, Some(_)) | (TaskState::Finished, _) => row.has_failed = true,
+        _ => {}
+    }
+}
+
 fn has_finished(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> bool {
     task.status.state == TaskState::Finished
         && !task.is_stopping()
-        && state.app_version_of(row).is_some_and(|app_version| app_version.spec.completion.is_some())
+        && (state.app_version_of(row).is_some_and(|app_version| app_version.spec.completion.is_some())
+            || state.restart_policy(row).is_some() && !state.is_expected_to_serve(&row.app))
 }
 
 /// Records that `row` has been removed from the instances.

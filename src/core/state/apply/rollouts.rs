@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::Recorder;
 use super::deployments::record_deployment;
 use super::drains::return_to_service;
+use crate::domain::lifecycle::EndedPredecessor;
 use crate::domain::{
-    AppId, DeploymentId, ErrorRate, Goal, InstanceId, Pause, Rollout, RolloutPhase, SpecVersion, Step,
+    AppId, DeploymentId, ErrorRate, Goal, InstanceId, Level, Pause, Rollout, RolloutPhase, SpecVersion, Step,
     Timestamp, Traffic,
 };
 use crate::state::event::DeploymentChange;
@@ -94,10 +95,32 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         baseline: None,
         prepared_agents: Vec::new(),
         expects_listening,
+        ended_predecessor: ended_predecessor(state, deployment, app),
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);
     }
+}
+
+fn ended_predecessor(
+    state: &ClusterState,
+    deployment: &DeploymentRow,
+    app: &AppId,
+) -> Option<EndedPredecessor> {
+    let (row, spec) = (state.apps.get(app)?, &state.current(app)?.spec);
+    if state.level() < Level::V0_4 || spec.completion.is_none() && spec.restart_policy().is_none() {
+        return None;
+    }
+    if let Some(replaced) = &row.rollout {
+        return replaced.ended_predecessor;
+    }
+    let old: Vec<&InstanceRow> =
+        state.app_instances(app).filter(|row| row.is_counted() && state.is_outdated(row)).collect();
+    // A user may go back because the later version has exited by mistake.
+    if !old.is_empty() && old.iter().all(|row| row.is_finished) && !deployment.is_rollback {
+        return Some(EndedPredecessor::Finished);
+    }
+    old.iter().all(|row| row.is_finished || row.has_failed).then_some(EndedPredecessor::Stopped)
 }
 
 pub(super) fn advance(state: &mut ClusterState, change: &AdvanceRollout, record: &mut Recorder) {

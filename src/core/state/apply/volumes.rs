@@ -203,6 +203,7 @@ fn detached_instance(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> 
         has_volumes: true,
         is_finished: false,
         has_failed: false,
+        retries: None,
         pull: None,
     })
 }

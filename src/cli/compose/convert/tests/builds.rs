@@ -79,3 +79,14 @@ fn needs_a_platform_if_agents_differ() {
         );
     }
 }
+
+#[test]
+fn builds_dependencies_first() {
+    let text = "services:
+  app: {build: app, depends_on: [db]}
+  db: {image: db, depends_on: [root]}
+  root: {build: root}
+";
+    let builds = Shop::new().deploy(text).converted.builds;
+    assert_eq!(Vec::from_iter(builds.iter().map(|build| build.service.as_str())), ["root", "app"]);
+}

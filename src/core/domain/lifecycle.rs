@@ -1,0 +1,78 @@
+//! When the instances of an app start, and whether they start again.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::RunSpec;
+
+/// Says that a Compose file has set the number of instances, so that the number goes when its key does.
+pub const REPLICAS_LABEL: &str = "compose.replicas";
+
+/// A change replaces no instance. Needs [`super::Level::V0_4`] of the masters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lifecycle {
+    /// See [`RunSpec::restart_policy`].
+    pub restart: Option<RestartPolicy>,
+    /// Whether an instance on an unreachable agent gets no replacement, also during an upgrade.
+    pub is_singleton: bool,
+    /// How long after the start of a dependency the app waits for its health. It waits for the others without a limit.
+    pub dependency_timeouts: BTreeMap<String, Duration>,
+}
+
+impl Lifecycle {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Docker's policies under which a container that exits with 0 stays stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartPolicy {
+    /// After failures. `None` is no limit.
+    pub retries: Option<u16>,
+}
+
+impl RestartPolicy {
+    pub fn parse(text: &str) -> Option<Self> {
+        let retries = match text {
+            "no" => Some(0),
+            "on-failure" | "on-failure:0" => None,
+            _ => Some(text.strip_prefix("on-failure:")?.parse().ok()?),
+        };
+        Some(Self { retries })
+    }
+}
+
+impl fmt::Display for RestartPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.retries {
+            None => f.write_str("on-failure"),
+            Some(0) => f.write_str("no"),
+            Some(count) => write!(f, "on-failure:{count}"),
+        }
+    }
+}
+
+/// Why an upgrade has found no running instance to replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EndedPredecessor {
+    Finished,
+    /// It has failed for good, or the app had no instances.
+    Stopped,
+}
+
+impl RunSpec {
+    /// `None` if every task that ends is followed by another, unless `completion` or `maxAttempts` says otherwise.
+    pub fn restart_policy(&self) -> Option<RestartPolicy> {
+        self.lifecycle.restart.filter(|_| self.can_have_restart_policy())
+    }
+
+    /// Instances that belong to an agent are upgraded in place, which needs a next task.
+    pub fn can_have_restart_policy(&self) -> bool {
+        !self.is_migration() && !self.is_resident() && !self.is_on_every_agent()
+    }
+}

@@ -1,0 +1,37 @@
+//! What follows when an instance with a restart policy ends.
+
+use super::{ClusterState, InstanceRow};
+use crate::domain::AppId;
+use crate::domain::lifecycle::RestartPolicy;
+
+impl ClusterState {
+    pub fn restart_policy(&self, row: &InstanceRow) -> Option<RestartPolicy> {
+        self.effective_spec(row)?.restart_policy()
+    }
+
+    pub fn is_singleton(&self, row: &InstanceRow) -> bool {
+        self.effective_spec(row).is_some_and(|spec| spec.lifecycle.is_singleton)
+    }
+
+    /// Whether the app has ports, or another one of its group waits for its health. Its end is no success then.
+    pub fn is_expected_to_serve(&self, app: &AppId) -> bool {
+        let Some(current) = self.current(app) else { return false };
+        let mut others = self.apps_in_group(app.parent()).filter_map(|other| self.current(other));
+        current.spec.ports().next().is_some()
+            || !current.spec.health_checks.is_empty()
+                && others.any(|other| {
+                    other.spec.dependencies.contains(app.as_str())
+                        && !other.spec.lifecycle.dependency_timeouts.contains_key(app.as_str())
+                })
+    }
+
+    /// Whether an instance has failed for good, and its deployment goes on without it. A rollback would not help: it would
+    /// only run the earlier version of a command again.
+    pub fn has_tolerated_failure(&self, row: &InstanceRow) -> bool {
+        let rollout = || self.apps.get(&row.app)?.rollout.as_ref();
+        row.has_failed
+            && self.restart_policy(row).is_some()
+            && rollout().is_none_or(|rollout| rollout.ended_predecessor.is_some())
+            && !self.is_expected_to_serve(&row.app)
+    }
+}

@@ -1,0 +1,224 @@
+//! `restart`, `depends_on`, `container_name` and `replicas`.
+
+use platformd::domain::{Exit, TaskStatus};
+use platformd::state::InstanceRow;
+
+use super::*;
+
+const CHECK: &str = "healthcheck: {test: 'true', interval: 1s}";
+
+impl Shop {
+    fn of(services: &str) -> Self {
+        let shop = Self::at(Level::LATEST);
+        shop.define(services);
+        shop
+    }
+
+    fn define(&self, services: &str) {
+        self.write("compose.yaml", &format!("name: shop\nvolumes: {{data: {{}}}}\nservices:\n{services}\n"));
+    }
+
+    async fn begin(&mut self, tag: u32) -> String {
+        self.edit(tag, "");
+        self.expect("deploy . -d", &["exit 0"]).await
+    }
+
+    fn live(&self, service: &str) -> Vec<InstanceRow> {
+        self.cluster.state.app_instances(&id(service)).filter(|row| row.is_live()).cloned().collect()
+    }
+
+    fn end(&mut self, row: &InstanceRow, state: TaskState, code: i32) {
+        let task = row.task.clone().unwrap();
+        let exit = Some(Exit { code: Some(code), ..Exit::default() });
+        let status = TaskStatus { exit, ..TaskStatus::new(state, self.cluster.state.now, "it exited") };
+        self.cluster
+            .record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, status)] }]);
+    }
+
+    /// Lets two minutes pass, in which the tasks of each image exit with its code. Returns how many did.
+    fn run_with(&mut self, exits: &[(&str, i32)]) -> Vec<usize> {
+        let mut counts = vec![0; exits.len()];
+        for _ in 0..60 {
+            self.step();
+            let state = self.cluster.state.clone();
+            for row in state.instances.values().filter(|row| row.is_live()) {
+                let image = state.app_version_of(row).unwrap().spec.image();
+                let Some(at) = exits.iter().position(|exit| Some(exit.0) == image) else { continue };
+                self.end(
+                    row,
+                    if exits[at].1 == 0 { TaskState::Finished } else { TaskState::Failed },
+                    exits[at].1,
+                );
+                counts[at] += 1;
+            }
+            self.cluster.apply_agent_updates();
+        }
+        assert!(self.cluster.state.deployments.is_empty(), "{:#?}", self.cluster.state.deployments);
+        counts
+    }
+
+    fn step(&mut self) {
+        self.cluster.advance_time(Duration::from_secs(2));
+        self.cluster.plan();
+        self.cluster.place();
+    }
+}
+
+#[tokio::test]
+async fn runs_a_failed_command_as_often_as_restart_says_and_releases_the_rest() {
+    for (restart, runs) in [("no", 1), ("on-failure:4", 5)] {
+        let mut shop = Shop::of(&format!(
+            "  seed: {{image: 'seed:$TAG', restart: '{restart}', volumes: ['data:/data'], {CHECK}}}
+  web: {{image: 'web:$TAG', ports: ['80'], depends_on: [seed]}}"
+        ));
+        shop.begin(1).await;
+        assert_eq!(shop.run_with(&[("seed:1", 0)]), [1]);
+        for tag in [2, 2, 3] {
+            shop.begin(tag).await;
+            assert_eq!(shop.run_with(&[("seed:1", 0), (&format!("seed:{tag}"), 1)]), [0, runs]);
+            assert_eq!(shop.spec("web").image().unwrap(), format!("web:{tag}"));
+            shop.expect("ps shop/seed", &["The last run of /shop/seed has failed"]).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn runs_no_finished_command_again_in_an_automatic_rollback() {
+    let mut shop = Shop::of(
+        "  seed: {image: 'seed:$TAG', volumes: ['data:/data']}\n  web: {image: 'web:$TAG', ports: ['80']}",
+    );
+    shop.begin(1).await;
+    shop.run_with(&[("seed:1", 0)]);
+    shop.begin(2).await;
+    assert_eq!(shop.run_with(&[("seed:1", 0), ("seed:2", 1)]), [0, 3]);
+}
+
+#[tokio::test]
+async fn server_with_a_limit_survives_reboots_and_bad_releases_but_not_its_crashes() {
+    let mut shop = Shop::of("  db: {image: 'db:$TAG', restart: 'on-failure:1', volumes: ['data:/data']}");
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    assert_eq!(shop.run_with(&[("db:2", 1)]), [2]);
+    assert_eq!(shop.spec("db").image(), Some("db:1"));
+    for (state, live) in
+        [(TaskState::Lost, 1), (TaskState::Killed, 1), (TaskState::Failed, 1), (TaskState::Failed, 0)]
+    {
+        shop.end(&shop.live("db")[0], state, 255);
+        shop.run_with(&[]);
+        assert_eq!(shop.live("db").len(), live, "{state:?}");
+    }
+    shop.expect("status", &["/shop/db", "it exited"]).await;
+    shop.release(1, "").await;
+    assert_eq!(shop.live("db").len(), 1);
+}
+
+#[tokio::test]
+async fn starts_nothing_that_needs_the_health_of_an_ended_service() {
+    let mut shop = Shop::of(&format!(
+        "  db: {{image: db, restart: 'no', {CHECK}}}
+  plain: {{image: web, depends_on: [db]}}
+  strict: {{image: web, depends_on: {{db: {{condition: service_healthy}}}}}}"
+    ));
+    shop.begin(1).await;
+    assert_eq!(shop.run_with(&[("db", 0)]), [1]);
+    assert_eq!(["plain", "strict"].map(|it| shop.started(it).len()), [1, 0]);
+    shop.release(1, "").await;
+    assert_eq!(["db", "strict"].map(|it| shop.live(it).len()), [1, 1]);
+}
+
+#[tokio::test]
+async fn plain_dependency_waits_for_the_start_and_a_migration_for_limited_time() {
+    let mut shop = Shop::of(&format!(
+        "  db: {{image: db, volumes: ['data:/data'], {CHECK}}}
+  init: {{image: web, depends_on: [db]}}
+  once: {{image: web, restart: 'no', depends_on: [db]}}
+  migrate: {{image: web, depends_on: [db]}}
+  web: {{image: web, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+  strict: {{image: web, depends_on: {{db: {{condition: service_healthy}}}}}}"
+    ));
+    let output = shop.begin(1).await;
+    assert!(output.contains("compose.yaml:7: db: migrate ") && output.contains("up to 300 s"), "{output}");
+    let after = |shop: &mut Shop, seconds| {
+        (0..seconds / 2).for_each(|_| shop.step());
+        ["init", "once", "migrate", "web", "strict"].map(|it| shop.started(it).len())
+    };
+    assert_eq!(after(&mut shop, 10), [0; 5]);
+    shop.cluster.start_unready(&shop.live("db")[0].id);
+    assert_eq!(after(&mut shop, 2), [1, 0, 0, 0, 0]);
+    assert_eq!(after(&mut shop, 290), [1, 1, 0, 0, 0]);
+    assert_eq!(after(&mut shop, 10), [1, 1, 1, 0, 0]);
+    shop.end(&shop.live("migrate")[0], TaskState::Finished, 0);
+    assert_eq!(after(&mut shop, 2), [1, 1, 1, 1, 0]);
+    shop.settle(None);
+    assert_eq!(after(&mut shop, 2), [1; 5]);
+}
+
+#[tokio::test]
+async fn named_container_never_runs_twice() {
+    let mut shop = Shop::of("  bot: {image: 'bot:$TAG', container_name: bot, restart: always}");
+    shop.release(1, "").await;
+    let watch = |shop: &mut Shop| {
+        for _ in 0..400 {
+            shop.step();
+            assert!(shop.live("bot").len() <= 1);
+            shop.cluster.apply_agent_updates();
+        }
+        shop.started("bot")
+    };
+    let first = shop.started("bot");
+    shop.begin(2).await;
+    let second = watch(&mut shop);
+    assert_ne!(first, second);
+    shop.cluster.record(["a2", "a3", "a4"].map(|name| an_agent(name).with_proxy().register()).into());
+    shop.cluster.mark_unreachable("a1");
+    assert_eq!(watch(&mut shop), second);
+    shop.begin(3).await;
+    assert_eq!(watch(&mut shop), second);
+}
+
+#[tokio::test]
+async fn number_of_replicas_goes_with_its_key_and_a_scaled_one_stays() {
+    let mut shop = Shop::of("  web: {image: web, scale: 2}");
+    shop.release(1, "").await;
+    shop.define("  web: {image: web}");
+    shop.release(1, "").await;
+    assert_eq!(shop.live("web").len(), 1);
+    shop.change("scale shop/web 3", &[]).await;
+    shop.release(1, "").await;
+    assert_eq!(shop.live("web").len(), 3);
+}
+
+#[tokio::test]
+async fn unchanged_file_gains_its_meaning_without_a_restart() {
+    let mut shop = Shop::at(Level::V0_3);
+    shop.write("empty.db", "");
+    shop.write("storage/logs/.gitignore", "*");
+    shop.define(
+        "  db: {image: db, restart: 'no', scale: 2, volumes: ['./storage:/a', './empty.db:/b', './none:/c:ro']}
+  seed: {image: seed, restart: 'no', container_name: seed, depends_on: [db]}",
+    );
+    assert!(shop.begin(1).await.contains("mean what they did in 0.3.0"));
+    shop.run_with(&[("seed", 0)]);
+    let before = ["db", "seed"].map(|it| shop.started(it));
+    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    shop.expect("deploy . --dry-run --exit-code", &["exit 0"]).await;
+    shop.release(1, "").await;
+    assert!(shop.spec("seed").lifecycle.is_singleton && shop.spec("db").restart_policy().is_some());
+    assert_eq!(["db", "seed"].map(|it| shop.started(it)), before);
+}
+
+#[tokio::test]
+async fn warns_at_the_line_of_each_key_without_effect() {
+    let keys = [
+        "annotations: {a: b}",
+        "develop: {watch: [{path: ., action: rebuild}]}",
+        "logging: {options: {max-size: 1g}}",
+        "ports: ['8000-8005:80']",
+        "depends_on: {db: {condition: service_started, restart: true}}",
+        "deploy: {update_config: {delay: 10s}}",
+    ];
+    let plain = "  db: {image: db, restart: always}\n  web:\n    image: web\n    links: [db]";
+    assert!(!Shop::of(plain).begin(1).await.contains("warning"));
+    let output = Shop::of(&format!("{plain}\n    {}", keys.join("\n    "))).begin(1).await;
+    (8..14).for_each(|line| assert!(output.contains(&format!("compose.yaml:{line}: ")), "{line}: {output}"));
+}
