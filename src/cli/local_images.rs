@@ -6,12 +6,14 @@ mod context;
 mod engine;
 mod lookup;
 mod push;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::archive::SavedImage;
 use self::builder::Builder;
 use self::engine::Engine;
+pub(crate) use self::trees::push_tree;
 use crate::client::http::{MasterClient, get, get_optional};
 use crate::commands::deploy::needs_upgrade;
 use crate::compose::convert::{Build, id_segment};

@@ -1,16 +1,21 @@
-//! Unpacks a secret that is a tar.gz with one file or directory.
+//! Unpacks a tar.gz with one file or directory: a secret, or the layer of a stored image.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use tar::{Archive, EntryType};
 
+use platformd_core::domain::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
+
 /// Largest archive after decompression. Each entry takes at least 512 bytes, so this also limits their number.
 const UNPACKED_BYTES_MAX: u64 = 16 << 20;
+
+/// Includes the headers, long names and padding.
+pub(super) const STORED_BYTES_MAX: u64 = STORED_TREE_BYTES_MAX + 2_560 * STORED_TREE_ENTRIES_MAX as u64;
 
 /// Returns the path of the file or directory, which is beside the archive. An earlier result is kept, because a container
 /// may have mounted it.
@@ -21,13 +26,32 @@ pub(super) fn unpack(archive: &Path) -> io::Result<PathBuf> {
         fs::create_dir(&partial)?;
         // The library's errors may quote the content, which is a secret.
         let top =
-            write_entries(File::open(archive)?, &partial).map_err(|error| match error.raw_os_error() {
-                Some(_) => error,
-                None => invalid(),
+            write_entries(File::open(archive)?, &partial, UNPACKED_BYTES_MAX, None).map_err(|error| {
+                match error.raw_os_error() {
+                    Some(_) => error,
+                    None => invalid(),
+                }
             })?;
         fs::rename(partial.join(top), &unpacked)?;
     }
     Ok(unpacked)
+}
+
+/// Creates `tree` only if it is complete. It may have symbolic links, but is none itself.
+pub(super) fn unpack_stored(archive: &Path, tree: &Path) -> io::Result<()> {
+    let (partial, mut links) = (tree.with_extension("partial"), Vec::new());
+    let _may_not_exist = fs::remove_dir_all(&partial);
+    fs::create_dir(&partial)?;
+    let top = write_entries(File::open(archive)?, &partial, STORED_BYTES_MAX, Some(&mut links));
+    let top = top.map_err(|error| match error.raw_os_error() {
+        Some(_) => error,
+        None => io::Error::other(
+            "the image is not one file or directory of a permitted size; let 'deploy' create it",
+        ),
+    })?;
+    // Last, when all parents are directories, so that nothing is written through a link.
+    links.into_iter().try_for_each(|(target, path)| symlink(target, path))?;
+    fs::rename(partial.join(top), tree)
 }
 
 fn invalid() -> io::Error {
@@ -38,9 +62,14 @@ fn invalid() -> io::Error {
     ))
 }
 
-/// Returns the name of the only entry at the top.
-fn write_entries(file: File, dir: &Path) -> io::Result<PathBuf> {
-    let mut archive = Archive::new(GzDecoder::new(file).take(UNPACKED_BYTES_MAX));
+/// Returns the name of the only entry at the top. `links` gets the target and the path of each link, if any are allowed.
+fn write_entries(
+    file: File,
+    dir: &Path,
+    bytes_max: u64,
+    mut links: Option<&mut Vec<(PathBuf, PathBuf)>>,
+) -> io::Result<PathBuf> {
+    let mut archive = Archive::new(GzDecoder::new(file).take(bytes_max));
     let mut tops: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -64,6 +93,10 @@ fn write_entries(file: File, dir: &Path) -> io::Result<PathBuf> {
                     return Err(invalid());
                 }
                 file.set_permissions(Permissions::from_mode(mode))?;
+            }
+            EntryType::Symlink if name != Path::new(top) => {
+                let (links, target) = links.as_mut().zip(entry.link_name()?).ok_or_else(invalid)?;
+                links.push((target.into_owned(), path));
             }
             _ => return Err(invalid()),
         }
@@ -104,6 +137,30 @@ mod tests {
         let top = unpacked(dir.path(), &[("./conf/bin/run", EntryType::Regular, 2)]).unwrap();
         assert_eq!(fs::read(top.join("bin/run")).unwrap(), b"xx");
         assert_eq!(top.join("bin/run").metadata().unwrap().permissions().mode() & 0o7777, 0o755);
+    }
+
+    #[test]
+    fn writes_nothing_through_the_links_of_a_stored_tree() {
+        for (links, is_valid) in [(&["top/a"][..], true), (&["top"], false), (&["top/a", "top/a/b"], false)] {
+            let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let file = File::create(dir.path().join("0.gz")).unwrap();
+            let mut builder =
+                tar::Builder::new(flate2::write::GzEncoder::new(file, flate2::Compression::fast()));
+            for link in links {
+                let mut header = tar::Header::new_gnu();
+                header.set_entry_type(EntryType::Symlink);
+                header.set_size(0);
+                header.set_mode(0o777);
+                builder.append_link(&mut header, link, outside.path()).unwrap();
+            }
+            builder.into_inner().unwrap().finish().unwrap();
+            assert_eq!(
+                unpack_stored(&dir.path().join("0.gz"), &dir.path().join("0")).is_ok(),
+                is_valid,
+                "{links:?}"
+            );
+            assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use super::secrets::{self, SECRETS};
 use super::task_dir::{PRIVATE, create_parents, create_task_dir, walk};
 use crate::shim::user::User;
 use platformd_core::domain::Sorting as _;
+use platformd_core::domain::seed::Seed;
 use platformd_core::domain::{
     HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
 };
@@ -25,6 +26,13 @@ const SHARED: &str = "volumes";
 /// Subdirectory of a task's directory, for files with values from the key-value store ("key files"). Tasks only get
 /// symlinks to them, so a task can neither change them nor redirect the agent's writes.
 const KEY_FILES: &str = "files";
+
+/// The mode of a project's directory until it has got its seed. A file as a mark would be visible to containers.
+pub(super) const UNSEEDED: u32 = 0o1700;
+/// The name of a single mounted file in its directory of the project's volume.
+pub(super) const SEEDED_FILE: &str = "content";
+/// Subdirectory of a task's directory, for the files of volumes with `image`.
+const TREES: &str = "trees";
 
 /// Mount point of [`KEY_FILES`] in containers.
 pub(super) const KEY_FILES_INSIDE: &str = "/mnt/mesos/files";
@@ -51,8 +59,11 @@ impl VolumeDirs {
         for (at, volume) in launch.agent_volumes.clone().iter().enumerate() {
             let path = &volume.container_path;
             let is_secret = matches!(volume.source, VolumeSource::Secret(_) | VolumeSource::Archive(_));
-            let read_only =
-                is_secret || matches!(volume.source, VolumeSource::Project { read_only: true, .. });
+            let read_only = is_secret
+                || matches!(
+                    volume.source,
+                    VolumeSource::Project { read_only: true, .. } | VolumeSource::Image(_)
+                );
             let source = match &volume.source {
                 VolumeSource::Persistent => self.create(launch, volume),
                 VolumeSource::Pod(name) => create_shared(task_dir, &launch.task, name),
@@ -63,7 +74,14 @@ impl VolumeDirs {
                     let file = secrets::provide_file(self.secrets.as_ref(), launch, name, task_dir, at)?;
                     file.and_then(|file| secret_archive::unpack(&file))
                 }
-                VolumeSource::Project { volume, directory, .. } => self.create_for_project(volume, directory),
+                VolumeSource::Project { volume, directory, seed, .. } => {
+                    self.create_for_project(volume, directory, seed.as_ref())
+                }
+                // The Docker driver downloads it.
+                VolumeSource::Image(_) => create_task_dir(task_dir).and_then(|_| {
+                    fs::DirBuilder::new().recursive(true).mode(PRIVATE).create(task_dir.join(TREES))?;
+                    Ok(task_dir.join(TREES).join(at.to_string()))
+                }),
                 VolumeSource::File(_) => continue,
             };
             let source = source.and_then(|source| {
@@ -109,21 +127,40 @@ impl VolumeDirs {
     }
 
     /// Only the agent can enter the parent, since the containers choose the modes of the directories.
-    fn create_for_project(&self, volume: &InstanceId, directory: &str) -> io::Result<PathBuf> {
+    fn create_for_project(
+        &self,
+        volume: &InstanceId,
+        directory: &str,
+        seed: Option<&Seed>,
+    ) -> io::Result<PathBuf> {
         let parent = self.parent(volume).filter(|_| is_plain_name(directory)).ok_or_else(invalid)?;
         fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&parent)?;
         fs::set_permissions(&parent, Permissions::from_mode(PRIVATE))?;
         let dir = parent.join(directory);
-        match fs::create_dir(&dir) {
+        match fs::DirBuilder::new().mode(if seed.is_some() { UNSEEDED } else { 0o755 }).create(&dir) {
+            Ok(()) if seed.is_some() => {}
             Ok(()) => fs::set_permissions(&dir, Permissions::from_mode(0o755))?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
         // An imported archive may have put a link here, which the engine would follow.
-        if dir.symlink_metadata()?.is_dir() {
-            return Ok(dir);
+        let metadata = dir.symlink_metadata()?;
+        if !metadata.is_dir() {
+            return Err(io::Error::other(format!("{} is not a directory; remove it", dir.display())));
         }
-        Err(io::Error::other(format!("{} is not a directory; remove it", dir.display())))
+        let Some(text) = seed.and_then(|seed| seed.entries.get("")?.text.as_ref()) else { return Ok(dir) };
+        let file = dir.join(SEEDED_FILE);
+        // After an import under another name, the app must not start empty.
+        if metadata.mode() & 0o1777 != UNSEEDED && file.symlink_metadata().is_err() {
+            return Err(io::Error::other(format!(
+                "{} does not exist; give the file this name",
+                file.display()
+            )));
+        }
+        match fs::File::create_new(&file).and_then(|mut new| new.write_all(text.as_bytes())) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(file),
+        }
     }
 
     /// Instances with persistent volumes. Ignores other entries, such as `lost+found`.

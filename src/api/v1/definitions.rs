@@ -32,8 +32,8 @@ use platformd_core::domain::{AppId, Level};
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{Caller, Definitions, ServiceError, version_outcomes};
 
-/// Maximum number of secrets that one request sets.
-const SECRETS_MAX: usize = 256;
+/// Maximum number of secrets that one request sets. Services that share an `env_file` each have their own.
+const SECRETS_MAX: usize = 4_096;
 
 /// Maximum number of warnings about missing secrets in one response.
 const APP_WARNINGS_MAX: usize = 100;

@@ -1,6 +1,7 @@
 //! Makes a group of apps of a project. The result depends only on the [`Inputs`], so the same files give the same request.
 
 mod build;
+mod copies;
 mod deployment;
 mod draft;
 mod field;
@@ -8,6 +9,7 @@ pub mod files;
 mod front_door;
 mod ignored;
 mod lifecycle;
+mod local_paths;
 mod mounts;
 mod networks;
 mod ports;
@@ -28,6 +30,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 pub use self::build::Build;
+pub use self::copies::{StoredTree, StoredTrees};
 use self::draft::Draft;
 use self::field::Field;
 use self::files::{FileError, Tree};
@@ -49,7 +52,8 @@ const SERVICE_LABEL: &str = "compose.service";
 
 const SERVICES_MAX: usize = 256;
 /// Source: the limit of `POST /v1/definitions`.
-const SECRETS_MAX: usize = 256;
+const SECRETS_MAX: usize = 4_096;
+const SECRETS_BEFORE_0_4_MAX: usize = 256;
 
 const TOP_KEYS: &str = "configs include models name networks secrets services version volumes x-platformd";
 
@@ -122,6 +126,8 @@ pub struct Inputs<'a> {
     /// The images of the apps whose [`Converted::builds`] have run. `None` if nothing is to be built.
     pub built: Option<&'a BTreeMap<AppId, String>>,
     pub read: &'a dyn Fn(&Path) -> Result<Tree, FileError>,
+    /// For what is too large for `read`.
+    pub read_large: &'a dyn Fn(&Path) -> Result<Tree, FileError>,
 }
 
 impl Inputs<'_> {
@@ -138,6 +144,8 @@ pub struct Converted {
     pub services: Vec<Service>,
     /// Until they have run, their apps have placeholders as images.
     pub builds: Vec<Build>,
+    /// They must be pushed before the request is sent.
+    pub trees: StoredTrees,
     /// The apps of the profiles that are not enabled. They stay as they are.
     pub disabled: BTreeSet<AppId>,
     /// Those that the project's volume has after the deployment.
@@ -229,12 +237,14 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
     let service_ports = ports::ServicePorts::new(&services, &ids, inputs);
     let names = volume_names::VolumeNames::new(root, inputs);
     let secret_variables = variables::SecretVariables::new(root, inputs);
-    let mut shared = mounts::SharedMounts::new(names.by_key);
+    let mut shared =
+        mounts::SharedMounts::new(names.by_key, local_paths::LocalPaths::new(root, &ids, inputs));
     let builds = inputs.built.map(|_| build::plan(root, &services, &ids, inputs)).unwrap_or_default();
     let mut converted = Converted {
         group: inputs.group.clone(),
         services: Vec::new(),
         builds,
+        trees: StoredTrees::new(),
         disabled: inputs.cluster.apps.keys().filter(|app| inputs.is_disabled(app)).cloned().collect(),
         directories: names.directories,
         empty_volumes: names.empty,
@@ -273,9 +283,12 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         converted.services.push(app.finish(ports));
     }
     safeguards::add(whole, &mut converted.services, inputs.cluster);
-    if converted.secrets.len() > SECRETS_MAX {
+    converted.trees = shared.trees;
+    let secrets_max =
+        if inputs.cluster.has_safeguards == Some(false) { SECRETS_BEFORE_0_4_MAX } else { SECRETS_MAX };
+    if converted.secrets.len() > secrets_max {
         whole.error(format!(
-            "their secret variables and mounted files make {} secrets; use at most {SECRETS_MAX}, or split the project",
+            "their secret variables and mounted files make {} secrets; use at most {secrets_max}, or split the project",
             converted.secrets.len()
         ));
     }
@@ -369,6 +382,7 @@ impl Draft<'_> {
             ];
             violations.iter().flatten().for_each(report);
             self.check_rights(spec);
+            self.warn_about_tied_replicas(spec);
         }
         Service {
             origins: self.places(),

@@ -34,7 +34,7 @@ pub(super) fn temporary_file() -> Result<File, ExitError> {
     on_disk.map_or_else(|| create(&std::env::temp_dir()), Ok).map_err(|error| temporary_failure(&error))
 }
 
-fn temporary_failure(error: &io::Error) -> ExitError {
+pub(super) fn temporary_failure(error: &io::Error) -> ExitError {
     let text =
         format!("cannot write a temporary copy of the image: {error}; set TMPDIR to a directory with room");
     ExitError::new(exit_code::FAILED, text)

@@ -51,6 +51,9 @@ impl RunSpec {
         let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
         let levels = levels.chain(self.stored_images().map(|_| Level::V0_3));
         let levels = levels.chain((self.like.is_some() || self.has_console).then_some(Level::V0_3));
+        let has_seed = self.project_volumes().any(|(_, volume)| volume.seed.is_some());
+        let levels =
+            levels.chain((has_seed || self.mounted_images().next().is_some()).then_some(Level::V0_4));
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
         let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
         let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));
@@ -62,7 +65,10 @@ impl RunSpec {
             containers: self.image().is_some(),
             processes,
             project_network: self.is_on_project_network(),
-            architecture: self.stored_images().find_map(StoredImageName::parse).map(|name| name.architecture),
+            architecture: self
+                .images()
+                .find_map(|docker| StoredImageName::parse(&docker.image))
+                .map(|name| name.architecture),
             level,
         }
     }

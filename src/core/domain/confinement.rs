@@ -96,6 +96,9 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
             file_mode: _,
             unpack: _,
             project: _,
+            seed: _,
+            // Checked by `check_references`.
+            image: _,
         } = volume;
         if volume.is_host() && host_path.starts_with('/') {
             add(format!("/container/volumes({at})/hostPath"), HOST_VOLUME);
@@ -119,6 +122,10 @@ fn check_references(scope: &Scope, spec: &RunSpec, found: &mut Vec<Violation>) {
     if image.is_some_and(|image| !StoredImageName::is_covered(image, scope)) {
         let message = format!("must be an image that was pushed below {CLUSTER_REGISTRY}{scope}");
         found.push(Violation::new("/container/docker/image", message));
+    }
+    if spec.mounted_images().any(|image| !StoredImageName::is_covered(image, scope)) {
+        let message = format!("must have only images that were pushed below {CLUSTER_REGISTRY}{scope}");
+        found.push(Violation::new("/container/volumes", message));
     }
     for (index, _) in spec.password_secrets().filter(|(_, name)| !is_covered(name)) {
         let path = format!("/labels/PLATFORMD_{index}_BASIC_AUTH");

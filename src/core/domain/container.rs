@@ -69,6 +69,12 @@ pub struct Volume {
     /// If set, the volume is this directory of the project's volume. Needs [`super::Level::V0_3`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// What that directory starts with, in place of the image's files. Needs [`super::Level::V0_4`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seed: Option<super::seed::Seed>,
+    /// If set, the volume is the file or directory in the only layer of this stored image. Needs [`super::Level::V0_4`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
 }
 
 /// A key of the key/value store whose value a task gets as a file.
@@ -83,7 +89,11 @@ pub struct FileKey {
 impl Volume {
     /// Whether it is a directory of the host.
     pub fn is_host(&self) -> bool {
-        self.persistent.is_none() && self.secret.is_none() && self.kv.is_none() && self.project.is_none()
+        self.persistent.is_none()
+            && self.secret.is_none()
+            && self.kv.is_none()
+            && self.project.is_none()
+            && self.image.is_none()
     }
 }
 

@@ -153,6 +153,7 @@ impl TaskLaunch {
             VolumeSource::Persistent
             | VolumeSource::Secret(_)
             | VolumeSource::Pod(_)
+            | VolumeSource::Image(_)
             | VolumeSource::Archive(_)
             | VolumeSource::Project { .. } => 0,
         });
@@ -213,7 +214,15 @@ pub enum VolumeSource {
     /// The file or directory in a secret that is a tar.gz.
     Archive(String),
     /// A directory of the project's volume.
-    Project { volume: super::InstanceId, directory: String, read_only: bool },
+    Project {
+        volume: super::InstanceId,
+        directory: String,
+        read_only: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seed: Option<super::seed::Seed>,
+    },
+    /// See [`Volume::image`].
+    Image(String),
 }
 
 /// A file or directory of the agent that is mounted into a container.

@@ -65,6 +65,7 @@ pub mod routed_port;
 pub mod run_spec;
 pub mod schedule;
 pub mod secret;
+pub mod seed;
 pub mod service_name;
 mod service_resources;
 pub mod setting;

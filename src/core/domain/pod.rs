@@ -69,6 +69,8 @@ impl PodVolume {
         let (container_path, read_only) = (mount.path.clone(), mount.read_only);
         Volume {
             unpack: false,
+            seed: None,
+            image: None,
             project: None,
             container_path,
             host_path,

@@ -109,7 +109,7 @@ impl TaskLaunch {
     /// The mounts of a project's volume: its id, the directory, and whether the task can write to it.
     pub fn project_mounts(&self) -> impl Iterator<Item = (&InstanceId, &str, bool)> {
         self.agent_volumes.iter().filter_map(|volume| match &volume.source {
-            VolumeSource::Project { volume, directory, read_only } => {
+            VolumeSource::Project { volume, directory, read_only, .. } => {
                 Some((volume, directory.as_str(), !read_only))
             }
             _ => None,

@@ -60,6 +60,7 @@ impl TaskLaunch {
             VolumeSource::Secret(source) | VolumeSource::Archive(source) => Some(source),
             VolumeSource::Persistent
             | VolumeSource::Pod(_)
+            | VolumeSource::Image(_)
             | VolumeSource::File(_)
             | VolumeSource::Project { .. } => None,
         });

@@ -174,7 +174,15 @@ impl RunSpec {
             image.get(..CLUSTER_REGISTRY.len()).is_some_and(|it| it.eq_ignore_ascii_case(CLUSTER_REGISTRY))
         };
         let names = self.images().map(|docker| docker.image.as_str());
-        names.filter(may_be_stored).filter(|image| is_in_cluster_registry(image))
+        names.filter(may_be_stored).filter(|image| is_in_cluster_registry(image)).chain(self.mounted_images())
+    }
+
+    /// Those that only carry the files of a volume.
+    pub fn mounted_images(&self) -> impl Iterator<Item = &str> {
+        self.container
+            .iter()
+            .flat_map(|container| &container.volumes)
+            .filter_map(|volume| volume.image.as_deref())
     }
 }
 

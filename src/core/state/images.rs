@@ -80,6 +80,7 @@ impl ClusterState {
 }
 
 fn add_names(names: &mut BTreeSet<String>, spec: &RunSpec, pinned: Option<&PinnedImages>) {
+    names.extend(spec.mounted_images().map(str::to_owned));
     for docker in spec.images() {
         let Some(name) = ImageName::parse(&docker.image) else { continue };
         let digest = pinned.and_then(|pinned| pinned.digests.get(&docker.image));

@@ -419,6 +419,11 @@ impl AgentBuilder {
         self
     }
 
+    pub fn level(mut self, level: crate::domain::Level) -> Self {
+        self.0.level = level;
+        self
+    }
+
     pub fn without_docker(mut self) -> Self {
         self.0.has_docker = false;
         self

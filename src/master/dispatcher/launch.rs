@@ -129,10 +129,11 @@ fn agent_volumes(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<Ve
         (None, Some(file)) => Some(VolumeSource::File(state.kv.file(file)?.clone())),
         (None, None) => Some(match volume.project.clone() {
             Some(directory) => {
+                let seed = volume.seed.clone();
                 let (read_only, volume) = (volume.read_only, state.project_volume_for(app)?.volume.clone());
-                VolumeSource::Project { volume, directory, read_only }
+                VolumeSource::Project { volume, directory, read_only, seed }
             }
-            None => VolumeSource::Persistent,
+            None => volume.image.clone().map_or(VolumeSource::Persistent, VolumeSource::Image),
         }),
     };
     let volumes = spec.container.iter().flat_map(|container| &container.volumes);

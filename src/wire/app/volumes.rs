@@ -1,13 +1,16 @@
 //! Decodes and encodes volumes, and the `residency` settings of apps with persistent volumes.
 
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::super::number::scalar;
 use super::super::reader::{Fields, Item, Problems};
 use super::definition::{AMOUNT_MAX, seconds};
+use platformd_core::domain::seed::{SEED_RULE, Seed};
 use platformd_core::domain::volume_backup::{BACKUP_PAUSE_SECONDS_MAX, BackupOptions};
 use platformd_core::domain::{
-    FileKey, Millionths, Residency, RunSpec, Scalar, TaskLostBehavior, UnreachableStrategy, Volume,
+    FileKey, Millionths, Residency, RunSpec, Scalar, StoredImageName, TaskLostBehavior, UnreachableStrategy,
+    Volume,
 };
 
 pub(crate) fn read_all(fields: &mut Fields) -> Vec<Volume> {
@@ -51,6 +54,21 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         }
         Some(directory)
     });
+    let seed = inner.ignore_if_invalid("seed", |inner, name| {
+        let seed = Seed::deserialize(inner.value(name)?).ok().filter(Seed::is_valid);
+        if seed.is_none() || project.is_none() {
+            inner.violation(name, format!("needs 'project', and {SEED_RULE}"));
+        }
+        seed
+    });
+    let image = inner.ignore_if_invalid("image", |inner, name| {
+        let image = inner.non_empty_text(name)?;
+        let is_alone = !sources.contains(&true) && project.is_none() && read_only == Some(true);
+        if !is_alone || StoredImageName::parse(&image).is_none() {
+            inner.violation(name, "must name a stored image, with the mode RO and no other source");
+        }
+        Some(image)
+    });
     if is_persistent && read_only == Some(true) {
         inner.violation("mode", "must be RW for a persistent volume");
     }
@@ -61,7 +79,7 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     // Files with a secret or the value of a key are read-only, and need no mode.
     let read_only = if is_file { Some(true) } else { inner.required("mode", read_only) };
     let host_path = match host_path {
-        None if is_file || is_persistent || project.is_some() => Some(String::new()),
+        None if is_file || is_persistent || project.is_some() || image.is_some() => Some(String::new()),
         host_path => inner.required("hostPath", host_path),
     };
     inner.finish();
@@ -78,6 +96,8 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         file_mode,
         unpack: unpack.unwrap_or_default(),
         project,
+        seed,
+        image,
     })
 }
 
@@ -181,6 +201,8 @@ pub(super) fn write(volume: &Volume) -> Value {
         file_mode,
         unpack,
         project,
+        seed,
+        image,
     } = volume;
     if let Some(secret) = secret {
         if *unpack {
@@ -192,6 +214,12 @@ pub(super) fn write(volume: &Volume) -> Value {
         return json!({"containerPath": path, "kv": file.key});
     }
     let mode = if *read_only { "RO" } else { "RW" };
+    if let Some(image) = image {
+        return json!({"containerPath": path, "mode": mode, "image": image});
+    }
+    if let Some(seed) = seed {
+        return json!({"containerPath": path, "mode": mode, "project": project, "seed": seed});
+    }
     if let Some(directory) = project {
         return json!({"containerPath": path, "mode": mode, "project": directory});
     }

@@ -3,6 +3,7 @@
 mod resources;
 mod restored;
 mod lifecycle;
+mod mounts;
 mod secret_variables;
 
 use std::process::Stdio;

@@ -1,5 +1,7 @@
 //! `deploy` and `dev` with Compose files, with a real engine.
 
+mod meanings;
+
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;

@@ -172,6 +172,12 @@ pub(super) fn mounts(
         let read_only = volume.read_only || persistent.is_some_and(|mount| mount.read_only);
         mounts.push(bind(&source, target(&volume.container_path), read_only));
     }
+    // The engine cannot create its mount point in a read-only /mnt, and services of projects do not expect a sandbox.
+    if container.project.is_some()
+        && mounts.iter().any(|it| it.read_only == Some(true) && it.target.as_deref() == Some("/mnt"))
+    {
+        mounts.remove(0);
+    }
     Ok(mounts)
 }
 

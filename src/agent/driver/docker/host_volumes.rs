@@ -9,16 +9,15 @@ use std::path::{Path, PathBuf};
 use bollard::models::ContainerSummary;
 
 use super::engine::CallError;
-use super::image_mounts::DataDirectory;
 use super::{DockerDriver, LABEL_TASK};
 use platformd_core::domain::TaskLaunch;
 
 impl DockerDriver {
-    /// Runs `start`, which makes the engine mount the volumes of `launch`. It must itself check the paths of `dirs`.
+    /// Runs `start`, which makes the engine mount the volumes of `launch`. It must itself check the paths in `checked`.
     pub(super) async fn with_stable_paths(
         &self,
         launch: &TaskLaunch,
-        dirs: &[DataDirectory],
+        checked: &[PathBuf],
         start: impl Future<Output = Result<(), CallError>>,
     ) -> Result<(), CallError> {
         let volumes = launch.container.iter().flat_map(|container| &container.volumes);
@@ -26,8 +25,8 @@ impl DockerDriver {
         let paths: Vec<&Path> = paths.filter(|path| path.is_absolute()).collect();
         let replaceable: Vec<&Path> =
             paths.iter().copied().filter(|path| self.settings.allow.is_replaceable(path)).collect();
-        let nested = dirs.iter().filter(|dir| dir.is_nested()).map(|dir| dir.path.as_path());
-        let guarded: Vec<&Path> = nested.chain(replaceable.iter().copied()).collect();
+        let guarded: Vec<&Path> =
+            checked.iter().map(PathBuf::as_path).chain(replaceable.iter().copied()).collect();
         if paths.is_empty() && guarded.is_empty() && !launch.has_persistent_volumes() {
             return start.await;
         }

@@ -21,6 +21,7 @@ use platformd_core::domain::TaskLaunch;
 
 /// Longest time for the files of one directory.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+const LINKS_MAX: usize = 8;
 
 impl DockerDriver {
     /// Whether the agent can give files the owners that they have in a container.
@@ -73,7 +74,7 @@ impl DockerDriver {
         let fill_all = async {
             for mount in empty {
                 mount.create()?;
-                let archive = self.download(&source, &mount.container_path, &work_dir).await?;
+                let archive = self.download_target(&source, &mount.container_path, &work_dir).await?;
                 let dir = mount.path.clone();
                 env::blocking(move || fill(&dir, archive.as_deref(), keeps_owners))
                     .await
@@ -91,6 +92,23 @@ impl DockerDriver {
         let filled = fill_all.await;
         let _best_effort = remove().await;
         filled
+    }
+
+    /// As [`Self::download`], but follows links, as the engine does for the mount.
+    async fn download_target(
+        &self,
+        container: &str,
+        path: &str,
+        dir: &Path,
+    ) -> Result<Option<PathBuf>, CallError> {
+        let mut path = PathBuf::from(path);
+        for _ in 0..LINKS_MAX {
+            let archive = self.download(container, &path.to_string_lossy(), dir).await?;
+            let Some(target) = archive.as_deref().and_then(link_target) else { return Ok(archive) };
+            path.pop();
+            path.push(target);
+        }
+        Ok(None)
     }
 
     /// Writes an archive of `path` into `dir`. `None` if the image has no such path.
@@ -114,6 +132,12 @@ impl DockerDriver {
             Err(error) => Err(error),
         }
     }
+}
+
+fn link_target(archive: &Path) -> Option<PathBuf> {
+    let mut archive = Archive::new(File::open(archive).ok()?);
+    let top = archive.entries().ok()?.next()?.ok()?;
+    Some(top.link_name().ok()??.into_owned())
 }
 
 fn refused(path: &str, error: &io::Error) -> CallError {

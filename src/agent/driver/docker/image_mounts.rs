@@ -264,8 +264,10 @@ impl DockerDriver {
 }
 
 fn project_directories(launch: &TaskLaunch) -> Vec<DataDirectory> {
-    let of_project =
-        launch.agent_volumes.iter().filter(|it| matches!(it.source, VolumeSource::Project { .. }));
+    let of_project = launch
+        .agent_volumes
+        .iter()
+        .filter(|it| matches!(it.source, VolumeSource::Project { seed: None, .. }));
     let mounts = of_project
         .filter_map(|volume| launch.mounts.iter().find(|it| it.container_path == volume.container_path));
     let dirs = mounts.map(|mount| DataDirectory {

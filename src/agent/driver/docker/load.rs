@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::engine::{CallError, Engine};
 use super::pull_progress::{Progress, STALL_TIMEOUT, lock};
 use crate::driver::image_store::ImageSource;
+use crate::driver::secret_archive::STORED_BYTES_MAX;
 use platformd_base::env;
 use platformd_base::transport::{Connection, GzipDigest, Purpose};
 use platformd_core::domain::stored_image::CONFIG_BYTES_MAX;
@@ -38,6 +40,7 @@ enum LoadError {
     Busy,
     Missing,
     Master(String),
+    File(io::Error),
     /// `None` if the engine has stopped reading, and its response tells why.
     Engine(Option<CallError>),
 }
@@ -56,14 +59,21 @@ pub(super) struct Load<'a> {
 }
 
 impl Load<'_> {
+    /// With a `file`, the only layer goes there, and the engine gets nothing.
+    ///
     /// # Errors
     /// The cause, and what to do.
-    pub(super) async fn run(&self) -> Result<(), String> {
+    pub(super) async fn run(&self, file: Option<&Path>) -> Result<(), String> {
         let (mut rounds, mut busy_rounds) = (0, 0);
         loop {
             let (mut reasons, mut is_busy, mut is_missing) = (Vec::new(), false, false);
             for master in self.source.masters() {
-                let reason = match self.load_from(&master).await {
+                let loaded = match file {
+                    Some(file) => self.download_from(&master, file).await,
+                    None => self.load_from(&master).await,
+                };
+                let reason = match loaded {
+                    Err(LoadError::File(error)) => return Err(error.to_string()),
                     Ok(()) => return Ok(()),
                     Err(LoadError::Engine(error)) => {
                         let error = error.unwrap_or_else(|| CallError::NoResponse("no progress".to_owned()));
@@ -108,6 +118,30 @@ impl Load<'_> {
             }
             outcome => outcome,
         }
+    }
+
+    async fn download_from(&self, master: &str, path: &Path) -> Result<(), LoadError> {
+        let (connection, _, layers) = self.open(master).await?;
+        let [Blob { digest, bytes: ..=STORED_BYTES_MAX }] = *layers.as_slice() else {
+            return Err(LoadError::File(io::Error::other(
+                "the image has several layers, or is too large; let 'deploy' create it",
+            )));
+        };
+        let (sender, mut receiver) = mpsc::channel::<Bytes>(2);
+        let read = async move {
+            let mut archive = Archive { connection, sender, progress: self.progress };
+            let bytes = archive.begin_blob(digest).await?;
+            archive.copy_content(digest, bytes).await
+        };
+        let write = async move {
+            let mut file = std::fs::File::create(path)?;
+            while let Some(data) = receiver.recv().await {
+                file = env::blocking(move || file.write_all(&data).map(|()| file)).await?;
+            }
+            io::Result::Ok(())
+        };
+        let (read, written) = join(read, write).await;
+        written.map_err(LoadError::File).and(read)
     }
 
     async fn open(&self, master: &str) -> Result<(Connection, Blob, Vec<Blob>), LoadError> {
@@ -249,6 +283,11 @@ impl Archive<'_> {
     async fn copy_layer(&mut self, name: &str, digest: Digest) -> Result<(), LoadError> {
         let bytes = self.begin_blob(digest).await?;
         self.send(header(name, bytes)?).await?;
+        self.copy_content(digest, bytes).await?;
+        self.send(padding(bytes)).await
+    }
+
+    async fn copy_content(&mut self, digest: Digest, bytes: u64) -> Result<(), LoadError> {
         let (mut left, mut content) = (bytes, Some(Box::new(GzipDigest::default())));
         while left > 0 {
             let data = self.next_chunk(&mut left).await?;
@@ -261,7 +300,7 @@ impl Archive<'_> {
         if content.and_then(|content| content.finish()) != Some(digest.0) {
             return Err(self.report_damage(digest).await);
         }
-        self.send(padding(bytes)).await
+        Ok(())
     }
 }
 

@@ -18,10 +18,10 @@ use platformd_core::domain::{LaunchVolume, TaskLaunch, VolumeSource};
 const PASSWD_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Owner {
-    user: u32,
+pub(super) struct Owner {
+    pub(super) user: u32,
     /// `None` keeps the group of the files.
-    group: Option<u32>,
+    pub(super) group: Option<u32>,
 }
 
 impl DockerDriver {
@@ -51,7 +51,7 @@ impl DockerDriver {
     }
 
     /// `user` is `USER[:GROUP]`, each a name or a number. `None` if the image does not know the name.
-    async fn find_owner(&self, id: &str, user: &str) -> Result<Option<Owner>, CallError> {
+    pub(super) async fn find_owner(&self, id: &str, user: &str) -> Result<Option<Owner>, CallError> {
         let (name, group) = user.split_once(':').unwrap_or((user, ""));
         let number = if ["", "root"].contains(&name) { Some(0) } else { name.parse().ok() };
         let owner = match number {

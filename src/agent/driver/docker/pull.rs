@@ -131,6 +131,12 @@ impl Puller {
         unless_cancelled(request, pull).await
     }
 
+    /// Writes the only layer of a stored image to `file`.
+    pub(super) async fn download(&self, image: &str, file: &Path) -> Result<(), String> {
+        let source = self.shared.source.get().ok_or("this agent knows no masters")?;
+        Load { engine: &self.shared.engine, source, image, progress: &Mutex::default() }.run(Some(file)).await
+    }
+
     /// Pulls what a start would pull. Returns the digest if it has resolved the tag.
     pub(super) async fn pull_ahead(&self, request: &PullRequest<'_>) -> Result<Option<String>, DriverError> {
         let LaunchContainer { image, force_pull, resolves_tag, .. } = request.container;
@@ -267,7 +273,7 @@ impl Puller {
 impl PullContext {
     async fn load(&self, image: &str, progress: &Mutex<Progress>) -> Result<(), PullError> {
         let loaded = match self.source.get() {
-            Some(source) => Load { engine: &self.engine, source, image, progress }.run().await,
+            Some(source) => Load { engine: &self.engine, source, image, progress }.run(None).await,
             None => Err("this agent knows no masters".to_owned()),
         };
         let message = |reason| format!("cannot load image '{image}': {reason}");

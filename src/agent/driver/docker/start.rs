@@ -3,6 +3,10 @@
 //! The symlinks point into a mounted directory, because a bind-mounted file cannot be replaced while the container
 //! runs.
 
+mod seeds;
+mod stored_trees;
+
+use self::seeds::SeededMount;
 use super::engine::{CallError, Engine};
 use super::image_mounts::DataDirectory;
 use super::{CreatedContainer, DockerDriver, archive};
@@ -17,15 +21,19 @@ impl DockerDriver {
         launch: &TaskLaunch,
     ) -> Result<(), CallError> {
         let dirs = self.prepare_data_directories(&created.id, launch).await?;
+        let seeded = SeededMount::all(launch);
         let start = async {
             self.fill_empty_directories(&created.id, launch, &dirs).await?;
+            self.write_seeds(created, &seeded).await?;
             // Also refuses links, which the image's files may have brought.
             dirs.iter().try_for_each(DataDirectory::create)?;
             self.share_files(created, launch).await?;
             let _permit = self.starts.acquire().await;
             link_files_and_start(&self.engine, &created.id, launch).await
         };
-        self.with_stable_paths(launch, &dirs, start).await
+        let nested = dirs.iter().filter(|dir| dir.is_nested()).map(|dir| dir.path.clone());
+        let checked: Vec<_> = nested.chain(seeded.iter().map(SeededMount::guarded_path)).collect();
+        self.with_stable_paths(launch, &checked, start).await
     }
 }
 

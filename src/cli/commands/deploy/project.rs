@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use super::{DeployFlags, accepted_changes, cluster, images, logins, needs_upgrade, published_ports, submit};
 use crate::client::http::{MasterClient, Response, error_message, explain_code, send};
 use crate::client::json::Json;
-use crate::compose::convert::files::read_tree;
+use crate::compose::convert::files::{read_large_tree, read_tree};
 use crate::compose::convert::{Cluster, Converted, Inputs, convert, id_segment};
 use crate::compose::load::{is_compose, load_with_stdin};
 use crate::compose::problems::{Place, Problems};
@@ -110,8 +110,17 @@ impl LoadedProject {
         (problems.errors, problems.warnings) = (self.errors.clone(), self.warnings.clone());
         let read = |path: &Path| read_tree(path, &project.directory);
         let built = Some(built).filter(|_| !flags.no_build);
-        let inputs =
-            Inputs { project, group, cluster, prune: flags.prune, logins, moved_tags, built, read: &read };
+        let inputs = Inputs {
+            project,
+            group,
+            cluster,
+            prune: flags.prune,
+            logins,
+            moved_tags,
+            built,
+            read: &read,
+            read_large: &read_large_tree,
+        };
         (convert(&inputs, &mut problems), problems)
     }
 
@@ -168,6 +177,9 @@ impl LoadedProject {
             let (again, problems) = self.convert(&cluster, &logins, &moved_tags, &built);
             problems.check()?;
             converted = again;
+        }
+        for tree in converted.trees.values().filter(|_| !flags.dry_run) {
+            local_images::push_tree(master, tree).await?;
         }
         let mut request = self.directory.add_to(self.request(&converted, &cluster)?);
         let confirmed = super::release::prepare(master, &mut request, flags).await?;

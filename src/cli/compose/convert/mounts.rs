@@ -1,15 +1,18 @@
 //! Volumes, mounted files, `configs` and `secrets`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::copies::{CopyMount, StoredTrees};
 use super::draft::{Draft, plain_name};
 use super::field::Field;
 use super::files::{FileError, Tree};
+use super::local_paths::{BLANK_KIND, LocalPaths, local_path};
 use super::{EXTENSION, Inputs};
-use platformd_core::domain::SECRET_BYTES_MAX;
+use platformd_core::domain::seed::Seed;
+use platformd_core::domain::{RunSpec, SECRET_BYTES_MAX};
 
 const VOLUMES: &str = "/container/volumes";
 
@@ -17,10 +20,9 @@ const VOLUMES: &str = "/container/volumes";
 const INSTANCE_VOLUME_MIB: u64 = 128;
 
 /// What several services mount.
-#[derive(Default)]
 pub(super) struct SharedMounts<'a> {
-    /// The paths of the caller's machine that are directories of the project's volume.
-    directories: BTreeSet<PathBuf>,
+    paths: LocalPaths<'a>,
+    pub(super) trees: StoredTrees,
     /// The service that has each volume with `perInstance`.
     per_instance: BTreeMap<String, &'a str>,
     /// The directory of each other named volume, by its key.
@@ -28,8 +30,8 @@ pub(super) struct SharedMounts<'a> {
 }
 
 impl<'a> SharedMounts<'a> {
-    pub(super) fn new(named: BTreeMap<&'a str, String>) -> Self {
-        Self { named, ..Self::default() }
+    pub(super) fn new(named: BTreeMap<&'a str, String>, paths: LocalPaths<'a>) -> Self {
+        Self { named, paths, trees: StoredTrees::new(), per_instance: BTreeMap::new() }
     }
 }
 
@@ -40,12 +42,17 @@ struct Mount<'a> {
     origin: Field<'a>,
 }
 
-enum Source {
-    Directory(String),
+pub(super) enum Source {
+    Directory(String, Option<Seed>),
     /// With its size in MiB.
     PerInstance(String, u64),
     Host(String),
+    /// Of `configs` or `secrets`, which are always encrypted.
     Files(Tree),
+    /// A path of the caller's machine, and its files unless they are known to be too large for a secret.
+    Copy(PathBuf, Option<Tree>),
+    /// Such a path without content, which no service can write.
+    Blank(Tree),
     /// With the mode of its file.
     Secret(Vec<u8>, Option<u32>),
     /// The name of a secret of the cluster, and the mode of its file.
@@ -83,27 +90,36 @@ impl<'a> Draft<'a> {
         let in_memory =
             self.service.get("volumes").items().into_iter().filter(|it| it.get("type").is("tmpfs"));
         points.extend(in_memory.filter_map(|it| Some((it.get("target").text()?, false))));
-        mounts.into_values().for_each(|mount| self.add_mount(mount, &points));
+        mounts.into_values().for_each(|mount| self.add_mount(mount, &points, &mut shared.trees));
     }
 
     fn add_mount(
         &mut self,
         Mount { target, source, is_read_only, origin }: Mount<'a>,
         points: &[(String, bool)],
+        trees: &mut StoredTrees,
     ) {
         let mode = if is_read_only { "RO" } else { "RW" };
         let octal = |mode: Option<u32>| mode.map(|mode| format!("{mode:04o}"));
         let name = target.trim_start_matches('/');
         let mut mounted = self.current.iter().flat_map(|it| it.project_volumes());
         if let Some((earlier, _)) = mounted.find(|(_, volume)| volume.container_path == target)
-            && !matches!(&source, Source::Directory(directory) if directory == earlier)
+            && !matches!(&source, Source::Directory(directory, _) if directory == earlier)
         {
             origin.warn(format!(
                 "{target} no longer gets the directory '{earlier}' of the project's volume; its data stays there"
             ));
         }
+        let inner = points.iter().filter_map(|(path, is_file)| {
+            Some((Path::new(path).strip_prefix(&target).ok()?.to_owned(), *is_file))
+        });
+        let copy = CopyMount { target: &target, is_read_only, points: inner.collect(), origin };
+        let kind = if matches!(source, Source::Blank(_)) { BLANK_KIND } else { "file" };
         let volume = match source {
-            Source::Directory(name) => json!({"containerPath": target, "mode": mode, "project": name}),
+            Source::Directory(name, Some(seed)) => {
+                json!({"containerPath": target, "mode": mode, "project": name, "seed": seed})
+            }
+            Source::Directory(name, None) => json!({"containerPath": target, "mode": mode, "project": name}),
             Source::Host(path) => json!({"containerPath": target, "mode": mode, "hostPath": path}),
             Source::PerInstance(name, size) => {
                 let volume = json!({"containerPath": name, "mode": "RW", "persistent": {"size": size}});
@@ -112,23 +128,16 @@ impl<'a> Draft<'a> {
                 }
                 json!({"containerPath": target, "mode": mode, "hostPath": name})
             }
-            Source::Files(mut tree) => {
-                let inner = points.iter().filter_map(|(path, is_file)| {
-                    Some((Path::new(path).strip_prefix(&target).ok()?, *is_file))
-                });
-                inner.for_each(|(path, is_file)| tree.add_mount_point(path, is_file));
-                let Some(archive) = tree.pack() else { return origin.error(too_large(self.inputs)) };
-                if !is_read_only {
-                    origin.warn(format!(
-                        "{target} is a read-only copy of your files; add ':ro', or use a named volume if the service writes there"
-                    ));
+            Source::Files(tree) | Source::Blank(tree) => match self.copy_as_secret(kind, tree, &copy) {
+                Some(volume) => volume,
+                None => return origin.error(too_large(self.inputs)),
+            },
+            Source::Copy(path, tree) => {
+                let small = tree.and_then(|tree| self.copy_as_secret(kind, tree, &copy));
+                match small.map_or_else(|| self.copy_as_image(path, &copy, trees), Ok) {
+                    Ok(volume) => volume,
+                    Err(text) => return origin.error(text),
                 }
-                if !tree.is_readable_by_all() {
-                    origin.warn(format!(
-                        "{target} belongs to root, and its mode keeps other users out; if the service has another user, run 'chmod -R a+rX' on it"
-                    ));
-                }
-                json!({"containerPath": target, "secret": self.add_secret("file", name, archive, origin), "unpack": true})
             }
             Source::Secret(value, mode) => {
                 let secret = self.add_secret("file", name, value, origin);
@@ -169,12 +178,16 @@ impl<'a> Draft<'a> {
                         "all replicas share this anonymous volume; use 'tmpfs' for files of one replica",
                     );
                 }
-                Source::Directory(format!("anonymous-{}", plain_name(&format!("{owner}{target}"))))
+                Source::Directory(format!("anonymous-{}", plain_name(&format!("{owner}{target}"))), None)
             }
             (Some("bind"), Some(path)) => {
                 // A socket works in a read-only mount, which does not make the app a writer of data.
                 is_read_only |= is_docker_socket(item);
-                self.read_bind(Path::new(&path), &target, item, shared)?
+                item.get("bind").check_keys("create_host_path propagation recursive selinux");
+                match local_path(item, self.inputs) {
+                    Some(path) => self.read_local(&path, &target, item, &mut shared.paths)?,
+                    None => read_host_path(Path::new(&path), item)?,
+                }
             }
             (Some("tmpfs"), _) => {
                 let tmpfs = item.get("tmpfs").check_keys("mode size");
@@ -242,7 +255,7 @@ impl<'a> Draft<'a> {
         }
         if !is_per_instance {
             own.get("size").refuse_if_set("is only for a volume with perInstance; remove it");
-            return Some(Source::Directory(directory.to_owned()));
+            return Some(Source::Directory(directory.to_owned(), None));
         }
         let user = *shared.per_instance.entry(key.to_owned()).or_insert(self.service.key);
         if user != self.service.key {
@@ -255,66 +268,26 @@ impl<'a> Draft<'a> {
         Some(Source::PerInstance(key.to_owned(), size.unwrap_or(INSTANCE_VOLUME_MIB)))
     }
 
-    fn read_bind(
-        &self,
-        path: &Path,
-        target: &str,
-        item: Field<'a>,
-        shared: &mut SharedMounts<'a>,
-    ) -> Option<Source> {
-        let Inputs { project, cluster, read, .. } = self.inputs;
-        let bind = item.get("bind").check_keys("create_host_path propagation recursive selinux");
-        let is_inside = path.starts_with(&project.directory) && project.directory.parent().is_some();
-        if is_docker_socket(item) || !(is_inside || project.relative_paths.contains(path)) {
-            return read_host_path(path, item);
-        }
-        let relative = relative_path(path, &project.directory);
-        let name = format!("local-{}", plain_name(&relative.to_string_lossy()));
-        let mut volumes = self.current.iter().flat_map(|it| &it.container).flat_map(|it| &it.volumes);
-        let had_files = volumes.any(|it| it.unpack && it.container_path == target);
-        let shown = relative.display();
-        // Data stays where it is, whatever this machine has at the path.
-        let found = if cluster.directories.contains_key(&name) { Ok(Tree::default()) } else { read(path) };
-        let is_refused = matches!(found, Err(FileError::TooLarge | FileError::Unreadable(_)));
-        match found {
-            Ok(tree) if !tree.is_empty_directory() => return Some(Source::Files(tree)),
-            Err(FileError::Missing)
-                if had_files || bind.get("create_host_path").optional_flag() == Some(false) =>
-            {
-                item.error(format!("{shown} does not exist; restore it, or remove the mount"));
-            }
-            Err(FileError::Missing) if path.extension().is_some_and(|it| it != "d") => {
-                item.warn(format!(
-                    "{shown} does not exist, so it becomes an empty directory; create it if it is a file"
-                ));
-            }
-            // A directory whose last file was deleted stays a copy, and does not bind the service to an agent.
-            Ok(tree) if had_files && !tree.0.is_empty() => return Some(Source::Files(tree)),
-            Ok(tree) if tree.0.is_empty() && read(path).is_ok_and(|it| !it.is_empty_directory()) => {
-                item.warn(format!(
-                    "the files in {shown} are not sent, since it is a directory of the project's volume"
-                ));
-            }
-            Ok(_) | Err(FileError::Missing) => {}
-            Err(FileError::TooLarge) => item.error(too_large(self.inputs)),
-            Err(FileError::Unreadable(why)) => {
-                item.error(format!("cannot read {why}; {}", data_advice(self.inputs)));
-            }
-        }
-        if is_refused {
-            return None;
-        }
-        let is_nested = |other: &&PathBuf| {
-            **other != relative && (other.starts_with(&relative) || relative.starts_with(other))
+    /// A file with `overlap` has made its choice.
+    pub(super) fn warn_about_tied_replicas(&self, spec: &RunSpec) {
+        let replicas = self.current.filter(|_| !self.has("/instances")).unwrap_or(spec).instances;
+        let mut volumes = spec.container.iter().flat_map(|container| &container.volumes);
+        let at = volumes.position(|it| match spec.writes_project_data() {
+            true => !it.read_only,
+            false => it.project.is_some(),
+        });
+        let Some(at) = at.filter(|_| replicas > 1 && !self.service.get(EXTENSION).get("overlap").flag())
+        else {
+            return;
         };
-        if let Some(other) = shared.directories.iter().find(is_nested) {
-            item.error(format!(
-                "{shown} and {} would become separate directories, although one is in the other; mount the same path in both places",
-                other.display()
-            ));
-        }
-        shared.directories.insert(relative);
-        Some(Source::Directory(name))
+        let pause = match spec.is_exclusive_writer() {
+            true => {
+                ", and each upgrade stops them all first; if two versions may write there at once, add 'x-platformd: {overlap: true}'"
+            }
+            false => "",
+        };
+        self.origin(&format!("{VOLUMES}({at})"))
+            .warn(format!("ties all {replicas} replicas of {} to one machine{pause}", self.service.key));
     }
 
     /// Reads an item of `configs` or `secrets`. `directory` is where a relative target is.
@@ -390,16 +363,18 @@ impl<'a> Draft<'a> {
 impl Mount<'_> {
     fn is_file(&self) -> bool {
         match &self.source {
-            Source::Directory(_) | Source::PerInstance(..) => false,
+            Source::Directory(_, seed) => seed.as_ref().is_some_and(Seed::is_file),
+            Source::PerInstance(..) => false,
+            Source::Copy(path, None) => path.is_file(),
             Source::Host(path) => Path::new(path).extension().is_some_and(|it| it != "d"),
-            Source::Files(tree) => tree.file().is_some(),
+            Source::Files(tree) | Source::Blank(tree) | Source::Copy(_, Some(tree)) => tree.file().is_some(),
             Source::Secret(..) | Source::External(..) => true,
         }
     }
 }
 
 /// The services whose `volumes` a service mounts, with itself last, and whether it may only read them.
-fn volume_owners<'a>(root: Field<'a>, service: Field<'a>) -> Vec<(Field<'a>, bool)> {
+pub(super) fn volume_owners<'a>(root: Field<'a>, service: Field<'a>) -> Vec<(Field<'a>, bool)> {
     let (mut owners, mut pending) = (Vec::<(Field, bool)>::new(), vec![(service, false)]);
     while let Some((owner, is_read_only)) = pending.pop() {
         if owners.iter().any(|(other, _)| other.key == owner.key) {
@@ -457,23 +432,13 @@ fn read_host_path(path: &Path, item: Field) -> Option<Source> {
     Some(Source::Host(path.components().collect::<PathBuf>().to_string_lossy().into_owned()))
 }
 
-/// The same wherever the project is checked out.
-fn relative_path(path: &Path, base: &Path) -> PathBuf {
-    let shared = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
-    base.components()
-        .skip(shared)
-        .map(|_| Component::ParentDir)
-        .chain(path.components().skip(shared))
-        .collect()
-}
-
 /// Older files have a map with the name in place of `true`.
 pub(super) fn is_external(definition: Field) -> bool {
     let external = definition.get("external");
     external.get("name").is_set() || external.flag()
 }
 
-fn too_large(inputs: &Inputs) -> String {
+pub(super) fn too_large(inputs: &Inputs) -> String {
     format!(
         "the files have more than {} KiB when packed; put them into the image, or {}",
         SECRET_BYTES_MAX >> 10,
@@ -481,7 +446,7 @@ fn too_large(inputs: &Inputs) -> String {
     )
 }
 
-fn data_advice(inputs: &Inputs) -> String {
+pub(super) fn data_advice(inputs: &Inputs) -> String {
     format!(
         "use a named volume for data, and fill it with 'platformd volumes import FILE --app {} --directory KEY'",
         inputs.group

@@ -63,6 +63,7 @@ impl Shop {
             moved_tags,
             built: self.built.as_ref(),
             read: &read,
+            read_large: &files::read_large_tree,
         };
         (convert(&inputs, &mut problems), problems)
     }

@@ -27,7 +27,16 @@ pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violati
     let has_image = spec.image().is_some();
     for (at, volume) in spec.container.iter().flat_map(|container| &container.volumes).enumerate() {
         let path = format!("/container/volumes({at})");
-        if volume.project.is_some() || volume.unpack {
+        if volume.project.is_some() || volume.unpack || volume.image.is_some() {
+            // Agents find the source of such a mount by its path.
+            let mut others = spec.container.iter().flat_map(|container| &container.volumes).enumerate();
+            let is_unique = volume.seed.is_none() && volume.image.is_none()
+                || others.all(|(other, it)| other == at || it.container_path != volume.container_path);
+            violations.require(
+                is_unique,
+                &format!("{path}/containerPath"),
+                "must differ from those of the other volumes",
+            );
             let is_absolute = has_image && volume.container_path.starts_with('/');
             let message = "must be an absolute path in an image";
             violations.require(is_absolute, &format!("{path}/containerPath"), message);

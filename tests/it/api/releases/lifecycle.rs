@@ -8,17 +8,17 @@ use super::*;
 const CHECK: &str = "healthcheck: {test: 'true', interval: 1s}";
 
 impl Shop {
-    fn of(services: &str) -> Self {
+    pub(super) fn of(services: &str) -> Self {
         let shop = Self::at(Level::LATEST);
         shop.define(services);
         shop
     }
 
-    fn define(&self, services: &str) {
+    pub(super) fn define(&self, services: &str) {
         self.write("compose.yaml", &format!("name: shop\nvolumes: {{data: {{}}}}\nservices:\n{services}\n"));
     }
 
-    async fn begin(&mut self, tag: u32) -> String {
+    pub(super) async fn begin(&mut self, tag: u32) -> String {
         self.edit(tag, "");
         self.expect("deploy . -d", &["exit 0"]).await
     }

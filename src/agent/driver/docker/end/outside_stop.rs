@@ -51,7 +51,7 @@ impl DockerDriver {
     }
 
     async fn stop_signal(&self, id: &str, ended_at: Timestamp) -> Option<i32> {
-        let (since, now) = (ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX, SystemClock.now().as_millis());
+        let (since, now) = (ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX, SystemClock.now_millis());
         let (since, until) = (since.to_string(), format!("{}.{:03}000000", now / 1000, now % 1000));
         let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
         let options = EventsOptionsBuilder::default().since(&since).until(&until).filters(&filters).build();

@@ -34,9 +34,11 @@ volumes: {data: }
         &deployed.warnings,
         &[(2, "--allow host-volumes=/srv/www"), (7, "read-only copy"), (11, "TZ")],
     );
+    let seed = deployed.get("web", "/container/volumes/1/seed");
+    assert_eq!(seed["entries"][".gitkeep"]["text"], "");
     let expected = json!([
         {"containerPath": "/a", "mode": "RO", "project": "data"},
-        {"containerPath": "/b", "mode": "RW", "project": "local-uploads"},
+        {"containerPath": "/b", "mode": "RW", "project": "local-uploads", "seed": seed},
         {"containerPath": "/c", "secret": "file.c", "unpack": true},
         {"containerPath": "/c/cache", "mode": "RW", "project": "anonymous-web-c-cache"},
         {"containerPath": "/d", "secret": "file.d", "unpack": true},
@@ -88,9 +90,8 @@ volumes:
 #[test]
 fn refuses_data_that_cannot_travel() {
     let mut shop = Shop::new();
-    let noise =
-        (0..20_000_u32).flat_map(|n| platformd_core::domain::fingerprint(n.to_string()).to_le_bytes());
-    shop.write("big/rows", noise.collect::<Vec<u8>>());
+    shop.write("big/rows", "");
+    fs::File::create(shop.dir.path().join("shop/big/rows")).unwrap().set_len(101 << 20).unwrap();
     let text = "services:
   db:
     image: db
