@@ -1,9 +1,9 @@
 //! Releases of a Compose project, through the command line, on a cluster whose agents are simulated.
 
-mod resources;
-mod restored;
 mod lifecycle;
 mod mounts;
+mod resources;
+mod restored;
 mod secret_variables;
 
 use std::process::Stdio;
