@@ -210,7 +210,12 @@ impl TaskDriver for CombinedDriver {
                     self.check_no_other_task(&launch.task).await?;
                 }
                 let started = match inputs.prepare(launch, &cancellation).await {
-                    Ok(launch) => driver.start(&launch, cancellation).await,
+                    Ok(launch) => {
+                        if let Some(images) = self.images() {
+                            super::task_inputs::download_trees(&*images, &launch, &cancellation).await?;
+                        }
+                        driver.start(&launch, cancellation).await
+                    }
                     Err(error) => Err(error),
                 };
                 if matches!(started, Err(DriverError::Refused(_))) {

@@ -91,6 +91,9 @@ pub trait ImageStore: Send + Sync + 'static {
         cancellation: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<Option<String>, DriverError>>;
 
+    /// Writes the only layer of a stored image to `file`.
+    fn download<'a>(&'a self, image: &'a str, file: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+
     /// The pulls that tasks wait for now.
     fn pulls(&self) -> Vec<PullProgress>;
 

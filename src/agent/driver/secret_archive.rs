@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use flate2::read::GzDecoder;
 use tar::{Archive, EntryType};
 
-use platformd_core::domain::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
+use platformd_core::domain::container::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
 
 /// Largest archive after decompression. Each entry takes at least 512 bytes, so this also limits their number.
 const UNPACKED_BYTES_MAX: u64 = 16 << 20;

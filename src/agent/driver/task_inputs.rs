@@ -9,10 +9,10 @@ use super::artifacts::Fetcher;
 use super::image_store::ImageStore;
 use super::task_dir::{self, task_dir};
 use super::volumes::{self, VolumeDirs};
-use super::{DriverError, secrets};
+use super::{DriverError, secret_archive, secrets};
 use crate::shim::records;
 use platformd_base::env;
-use platformd_core::domain::{TaskLaunch, Volume};
+use platformd_core::domain::{TaskLaunch, Volume, VolumeSource};
 
 #[derive(Debug)]
 pub struct TaskInputs {
@@ -82,6 +82,32 @@ impl TaskInputs {
         })
         .await
     }
+}
+
+/// Downloads the mounted files that the masters store like images. `launch` must be prepared.
+pub(super) async fn download_trees(
+    images: &dyn ImageStore,
+    launch: &TaskLaunch,
+    cancellation: &CancellationToken,
+) -> Result<(), DriverError> {
+    for volume in &launch.agent_volumes {
+        let (VolumeSource::Image(image), path) = (&volume.source, &volume.container_path) else {
+            continue;
+        };
+        let mount = launch.mounts.iter().find(|mount| mount.container_path == *path);
+        let Some(tree) = mount.map(|mount| mount.source.clone()).filter(|tree| !tree.exists()) else {
+            continue;
+        };
+        let failed =
+            |reason: String| DriverError::Failed(format!("cannot get the files of {path}: {reason}"));
+        let archive = tree.with_extension("gz");
+        let downloaded = cancellation.run_until_cancelled(images.download(image, &archive)).await;
+        downloaded.unwrap_or_else(|| Err("the start was cancelled".to_owned())).map_err(failed)?;
+        let unpack =
+            move || secret_archive::unpack_stored(&archive, &tree).and(std::fs::remove_file(&archive));
+        env::blocking(unpack).await.map_err(|error: std::io::Error| failed(error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Links files and directories of the host into the sandbox. Creates a directory if the path does not exist.

@@ -13,7 +13,7 @@ use super::secrets::{self, SECRETS};
 use super::task_dir::{PRIVATE, create_parents, create_task_dir, walk};
 use crate::shim::user::User;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::seed::Seed;
+use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{
     HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
 };
@@ -77,7 +77,7 @@ impl VolumeDirs {
                 VolumeSource::Project { volume, directory, seed, .. } => {
                     self.create_for_project(volume, directory, seed.as_ref())
                 }
-                // The Docker driver downloads it.
+                // `download_trees` fills it.
                 VolumeSource::Image(_) => create_task_dir(task_dir).and_then(|_| {
                     fs::DirBuilder::new().recursive(true).mode(PRIVATE).create(task_dir.join(TREES))?;
                     Ok(task_dir.join(TREES).join(at.to_string()))

@@ -1,6 +1,7 @@
 //! Containers, volumes, networks and ports of an app.
 
 pub mod parameter;
+pub mod seed;
 
 use std::collections::BTreeMap;
 
@@ -71,7 +72,7 @@ pub struct Volume {
     pub project: Option<String>,
     /// What that directory starts with, in place of the image's files. Needs [`super::Level::V0_4`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub seed: Option<super::seed::Seed>,
+    pub seed: Option<seed::Seed>,
     /// If set, the volume is the file or directory in the only layer of this stored image. Needs [`super::Level::V0_4`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,

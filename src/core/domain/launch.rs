@@ -219,7 +219,7 @@ pub enum VolumeSource {
         directory: String,
         read_only: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        seed: Option<super::seed::Seed>,
+        seed: Option<super::container::seed::Seed>,
     },
     /// See [`Volume::image`].
     Image(String),

@@ -234,7 +234,7 @@ pub struct Rollout {
     pub expects_listening: bool,
     /// From level 7 on. A rollback keeps that of the upgrade which it replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended_predecessor: Option<super::lifecycle::EndedPredecessor>,
+    pub ended_predecessor: Option<super::run_spec::lifecycle::EndedPredecessor>,
 }
 
 impl Rollout {

@@ -1,15 +1,17 @@
 //! The definition of one version of an app.
 
+pub mod lifecycle;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::lifecycle::{Lifecycle, REPLICAS_LABEL};
 use super::artifact::Artifact;
 use super::constraint::Constraint;
 use super::container::{Container, FileKey, Network, PortDefinition};
 use super::health_check::HealthCheck;
-use super::lifecycle::{Lifecycle, REPLICAS_LABEL};
 use super::pod::PodSpec;
 use super::policy::{Backoff, KillSelection, UnreachableStrategy, UpgradeStrategy};
 use super::preferences::{Preferences, Strategy, ValueMatch};

@@ -2,7 +2,7 @@
 
 use super::{ClusterState, InstanceRow};
 use crate::domain::AppId;
-use crate::domain::lifecycle::RestartPolicy;
+use crate::domain::run_spec::lifecycle::RestartPolicy;
 
 impl ClusterState {
     pub fn restart_policy(&self, row: &InstanceRow) -> Option<RestartPolicy> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::super::reader::Fields;
-use platformd_core::domain::lifecycle::{Lifecycle, RestartPolicy};
+use platformd_core::domain::run_spec::lifecycle::{Lifecycle, RestartPolicy};
 use platformd_core::domain::{AppId, RunSpec};
 
 /// Call this after `spec.dependencies` is set.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::super::number::scalar;
 use super::super::reader::{Fields, Item, Problems};
 use super::definition::{AMOUNT_MAX, seconds};
-use platformd_core::domain::seed::{SEED_RULE, Seed};
+use platformd_core::domain::container::seed::{SEED_RULE, Seed};
 use platformd_core::domain::volume_backup::{BACKUP_PAUSE_SECONDS_MAX, BackupOptions};
 use platformd_core::domain::{
     FileKey, Millionths, Residency, RunSpec, Scalar, StoredImageName, TaskLostBehavior, UnreachableStrategy,

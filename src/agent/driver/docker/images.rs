@@ -282,6 +282,10 @@ impl ImageStore for Images {
         .boxed()
     }
 
+    fn download<'a>(&'a self, image: &'a str, file: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+        self.puller.download(image, file).boxed()
+    }
+
     fn pulls(&self) -> Vec<PullProgress> {
         self.puller.pulls()
     }

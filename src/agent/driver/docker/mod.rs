@@ -214,7 +214,6 @@ impl DockerDriver {
         cancellation: &CancellationToken,
     ) -> Result<Started, DriverError> {
         let mut body = create::create_request(launch, container, sandbox, &self.settings)?;
-        self.download_trees(launch, cancellation).await?;
         let name = container_name(&launch.task);
         let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
         let ChosenImage { name: image, config } = self.choose_image(&name, &request).await?;

@@ -4,7 +4,6 @@
 //! runs.
 
 mod seeds;
-mod stored_trees;
 
 use self::seeds::SeededMount;
 use super::engine::{CallError, Engine};

@@ -10,7 +10,7 @@ use super::draft::Draft;
 use super::field::Field;
 use super::files::{FileError, Tree};
 use super::mounts::{data_advice, too_large};
-use platformd_core::domain::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
+use platformd_core::domain::container::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
 use platformd_core::domain::{AppId, Architecture, Digest, SECRET_BYTES_MAX, StoredImageName};
 
 /// They are all in memory.

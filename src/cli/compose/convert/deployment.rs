@@ -6,7 +6,7 @@ use super::EXTENSION;
 use super::draft::Draft;
 use super::field::Field;
 use platformd_core::domain::AccessRole;
-use platformd_core::domain::lifecycle::REPLICAS_LABEL;
+use platformd_core::domain::run_spec::lifecycle::REPLICAS_LABEL;
 
 /// Compose reserves nothing, and an app has to reserve something.
 const CPUS: f64 = 0.01;

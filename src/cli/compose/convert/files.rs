@@ -7,7 +7,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use platformd_core::domain::SECRET_BYTES_MAX;
-use platformd_core::domain::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX, Seed, SeedEntry};
+use platformd_core::domain::container::seed::{
+    STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX, Seed, SeedEntry,
+};
 
 /// Reading stops here. Agents unpack up to 16 MiB, including the headers.
 const BYTES_MAX: u64 = 8 << 20;

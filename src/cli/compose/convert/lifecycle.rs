@@ -8,7 +8,7 @@ use super::field::Field;
 use super::process::{CHECK_RETRIES, CHECK_SECONDS, GRACE_SECONDS_MIN};
 use super::{EXTENSION, Service};
 use platformd_core::domain::RunSpec;
-use platformd_core::domain::lifecycle::{REPLICAS_LABEL, RestartPolicy};
+use platformd_core::domain::run_spec::lifecycle::{REPLICAS_LABEL, RestartPolicy};
 
 /// The shortest wait for the health of a dependency, of a service that would not outlive its absence.
 const WAIT_SECONDS_MIN: u32 = 30;

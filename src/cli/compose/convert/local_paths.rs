@@ -8,7 +8,7 @@ use super::field::Field;
 use super::files::{FileError, Tree};
 use super::mounts::{Source, data_advice, is_docker_socket, volume_owners};
 use super::{EXTENSION, Inputs};
-use platformd_core::domain::seed::Seed;
+use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{AppId, RunSpec};
 
 /// Begins the name of a secret with a copy that has no content, and whose path may therefore be missing later.

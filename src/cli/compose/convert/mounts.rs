@@ -11,7 +11,7 @@ use super::field::Field;
 use super::files::{FileError, Tree};
 use super::local_paths::{BLANK_KIND, LocalPaths, local_path};
 use super::{EXTENSION, Inputs};
-use platformd_core::domain::seed::Seed;
+use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{RunSpec, SECRET_BYTES_MAX};
 
 const VOLUMES: &str = "/container/volumes";

@@ -10,8 +10,8 @@ use super::process::GRACE_SECONDS_MIN;
 use super::{Cluster, EXTENSION, Service};
 use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
 use platformd_core::domain::FAILURES_MIN;
-use platformd_core::domain::lifecycle::REPLICAS_LABEL;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
+use platformd_core::domain::run_spec::lifecycle::REPLICAS_LABEL;
 use platformd_wire::app::decode_app;
 
 const OPTIONS: [&str; 5] =

@@ -3,7 +3,7 @@
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
 use super::owner;
-use crate::domain::lifecycle::EndedPredecessor;
+use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Recorder;
 use super::deployments::record_deployment;
 use super::drains::return_to_service;
-use crate::domain::lifecycle::EndedPredecessor;
+use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{
     AppId, DeploymentId, ErrorRate, Goal, InstanceId, Level, Pause, Rollout, RolloutPhase, SpecVersion, Step,
     Timestamp, Traffic,

@@ -9,7 +9,7 @@ use super::CallError;
 use super::{CreatedContainer, DockerDriver};
 use crate::driver::volumes::{SEEDED_FILE, UNSEEDED};
 use platformd_base::env;
-use platformd_core::domain::seed::Seed;
+use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{HostMount, TaskLaunch, VolumeSource};
 
 /// A mount that has yet to get its seed, or a single file, whose type is checked at every start.
