@@ -242,7 +242,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v1/images/configs", Deploy, stored_images::configs, "Find stored images by their layers")
             .scoped(Handler)
             .parameter("layers", STRING, "Digests of all layers, the lowest first, separated by commas")
-            .ok("Document"),
+            .ok("ImageConfigList"),
         route("PUT /v1/images/layers/{digest}", Deploy, stored_images::upload, "Upload a layer with gzip")
             .scoped(Handler)
             .body(BYTES)
