@@ -1,8 +1,11 @@
 //! Accepts a server whose certificate is itself among the trusted ones, as curl does.
 //!
 //! `openssl req -x509` marks a self-signed certificate as an authority, and webpki refuses those as a server's.
+//!
+//! If only the authority of one cluster is trusted, it also accepts the masters of that cluster at any address.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -26,6 +29,17 @@ impl TrustedLeaf {
     }
 }
 
+/// Another authority may issue certificates for loopback to anybody.
+fn is_cluster_authority(trusted: &[CertificateDer<'_>]) -> bool {
+    let [only] = trusted else { return false };
+    x509_parser::parse_x509_certificate(only).is_ok_and(|(_, parsed)| {
+        parsed
+            .subject()
+            .iter_common_name()
+            .any(|name| name.as_str().is_ok_and(|it| it.starts_with("platformd ")))
+    })
+}
+
 impl ServerCertVerifier for TrustedLeaf {
     fn verify_server_cert(
         &self,
@@ -36,7 +50,16 @@ impl ServerCertVerifier for TrustedLeaf {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.trusted.iter().any(|trusted| trusted == leaf) {
-            return self.chains.verify_server_cert(leaf, intermediates, name, ocsp_response, now);
+            let verify = |name: &ServerName<'_>| {
+                self.chains.verify_server_cert(leaf, intermediates, name, ocsp_response, now)
+            };
+            return match verify(name) {
+                // A master does not know its address beyond a NAT. Its certificate names loopback, and that of an app cannot.
+                Err(error) if is_cluster_authority(&self.trusted) => {
+                    verify(&ServerName::IpAddress(Ipv4Addr::LOCALHOST.into())).map_err(|_| error)
+                }
+                result => result,
+            };
         }
         let (_, parsed) =
             x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;

@@ -151,3 +151,31 @@ fn repeats_on_next_master_only_what_is_safe() {
     assert!(keys.len() == 1 && keys != ["none"], "{keys:?}");
     assert_eq!(good.take("POST", "idempotency-key"), keys);
 }
+
+#[tokio::test]
+async fn accepts_only_the_masters_of_a_pinned_cluster_at_any_address() {
+    use platformd::transport::{Authority, HttpsAcceptor, HttpsConnector};
+    use std::time::Duration;
+
+    let [own, other, company] =
+        ["platformd a", "platformd b", "Company"].map(|it| Authority::create(it).unwrap());
+    let both = own.certificate.clone() + &other.certificate;
+    for (trusted, issuer, name, is_accepted) in [
+        (&own.certificate, &own, "127.0.0.1", true),
+        (&own.certificate, &own, "app.example", false),
+        (&own.certificate, &other, "127.0.0.1", false),
+        (&both, &other, "127.0.0.1", false),
+        (&company.certificate, &company, "127.0.0.1", false),
+    ] {
+        let (acceptor, connector) = (HttpsAcceptor::default(), HttpsConnector::trusting(trusted).unwrap());
+        acceptor
+            .set_certificate(&issuer.issue(&[name.to_owned()], Duration::ZERO, Duration::MAX).unwrap())
+            .unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let server = listener.accept().await.unwrap().0;
+        let (connected, _) =
+            tokio::join!(connector.connect("public.example", client), acceptor.accept(server));
+        assert_eq!(connected.is_ok(), is_accepted, "{name}");
+    }
+}
