@@ -142,7 +142,7 @@ async fn test(master: &MasterClient, name: Option<String>) -> Result<(), ExitErr
         print(&format!("{name}: {}\n", escape_line(failure.as_deref().unwrap_or("delivered"))))?;
         if failure.is_some() {
             let text = format!(
-                "the leader cannot reach {name}; correct it with 'platformd notify add URL --name {name}'"
+                "{name} did not take the message; if its URL is wrong, correct it with 'platformd notify add URL --name {name}'"
             );
             result = Err(ExitError::new(exit_code::FAILED, text));
         }

@@ -26,7 +26,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 fn is_due(kind: ReceiverKind, last: Option<Delivery>) -> bool {
     last.is_none_or(|last| {
         let pause = PAUSE.saturating_mul(1 << last.failures.saturating_sub(1).min(16)).min(PAUSE_MAX);
-        last.ended.elapsed() >= if kind == ReceiverKind::Heartbeat { HEARTBEAT_INTERVAL } else { pause }
+        let pause = if kind == ReceiverKind::Heartbeat { HEARTBEAT_INTERVAL } else { pause };
+        last.ended.elapsed() >= pause.max(last.retry_after)
     })
 }
 
@@ -140,5 +141,24 @@ impl Controller for Notifier {
 
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
         Box::pin(async { Ok(self.pass().await) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use platformd_core::domain::Timestamp;
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_as_long_as_the_receiver_has_asked() {
+        let (at, retry_after) = (Timestamp::from_millis(0), Duration::from_secs(90));
+        let last =
+            Delivery { version: at, at, ended: Instant::now(), failure: None, failures: 1, retry_after };
+        for (seconds, expected) in [(89, false), (1, true)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            for kind in [ReceiverKind::Webhook, ReceiverKind::Heartbeat] {
+                assert_eq!(is_due(kind, Some(last.clone())), expected);
+            }
+        }
     }
 }

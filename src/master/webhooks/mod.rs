@@ -4,6 +4,7 @@ mod request;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -21,12 +22,14 @@ use platformd_core::state::{ClusterState, Receiver};
 #[derive(Clone, Debug)]
 pub struct Delivery {
     /// The `changed_at` of the receiver then.
-    version: Timestamp,
+    pub(crate) version: Timestamp,
     pub at: Timestamp,
     pub(crate) ended: Instant,
     pub failure: Option<String>,
     /// In a row.
     pub(crate) failures: u32,
+    /// The pause that the receiver has asked for.
+    pub(crate) retry_after: Duration,
 }
 
 /// By the name of the receiver. Clones share their content.
@@ -58,14 +61,19 @@ impl Deliveries {
             service.receiver_url(state, receiver).ok_or("this master cannot decrypt its URL; add it again");
         let earlier_failures = self.latest(receiver).map_or(0, |delivery| delivery.failures);
         async move {
-            let result = async { Webhook::parse(&url?)?.send(message.as_ref()).await }.await;
+            let now = Timestamp::from_millis(clock.now_millis());
+            let result =
+                async { Webhook::parse(&url.map_err(str::to_owned)?)?.send(message.as_ref(), now).await }
+                    .await;
+            let retry_after = result.as_ref().err().map_or(Duration::ZERO, |error| error.retry_after);
+            let result = result.map_err(|error| error.reason);
             let failure = result.clone().err();
             if let Some(reason) = &failure {
                 tracing::warn!(receiver = name, reason, "failed to reach a receiver of notifications");
             }
             let failures = if failure.is_some() { earlier_failures.saturating_add(1) } else { 0 };
             let at = Timestamp::from_millis(clock.now_millis());
-            let delivery = Delivery { version, at, ended: Instant::now(), failure, failures };
+            let delivery = Delivery { version, at, ended: Instant::now(), failure, failures, retry_after };
             all.send_modify(|all| drop(all.insert(name, delivery)));
             result
         }

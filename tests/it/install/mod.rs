@@ -9,6 +9,7 @@ mod masters;
 mod removed;
 mod repeat;
 mod settings;
+mod webhooks;
 mod without_quorum;
 
 use std::collections::BTreeMap;
