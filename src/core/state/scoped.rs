@@ -230,8 +230,13 @@ impl Event {
 }
 
 fn app_event_within(scope: &Scope, event: &Arc<AppEvent>, state: &ClusterState) -> Event {
-    let is_own = |row: &Arc<GroupVersionRow>| row.apps.iter().all(|change| scope.covers_app(&change.app));
-    if event.failure.is_none() || state.group_versions.get(&event.version).is_some_and(is_own) {
+    let Some(failure) = event.failure.as_deref() else { return Event::App(Arc::clone(event)) };
+    // The deployment that failed counts, since its rollback may leave out the app that the reason names.
+    let is_own = |ended: &Arc<EndedDeployment>| {
+        matches!(&ended.outcome, DeploymentOutcome::Failed { reason } if reason == failure)
+            && deployment_within(scope, &ended.deployment).is_some_and(|row| row == ended.deployment)
+    };
+    if state.ended_deployments.values().any(is_own) {
         return Event::App(Arc::clone(event));
     }
     Event::App(Arc::new(AppEvent { failure: Some("its deployment failed".into()), ..AppEvent::clone(event) }))

@@ -32,6 +32,7 @@ mod instances;
 mod jobs;
 mod kv;
 mod leader;
+mod leaks;
 mod limits;
 mod lost_runs;
 mod marathon_schemas;

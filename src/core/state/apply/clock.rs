@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Recorder;
-use crate::domain::{InstanceId, RunCause, Timestamp};
+use crate::domain::{InstanceId, Level, RunCause, Timestamp};
 use crate::state::kv::LOCK_DELAY_MAX;
 use crate::state::{AgentAvailability, ClusterState, Event, InstanceRow, JobRow, Table};
 
@@ -86,7 +86,12 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
         correction.move_start(&mut image.pushed_at);
     });
     if let Some((_, at)) = &mut state.agent_removals {
-        correction.move_start(at);
+        if state.level >= Level::V0_4 {
+            // Unlike other timers, that of the previous peer key must rather end early than late, or run again.
+            *at = correction.shifted(*at);
+        } else {
+            correction.move_start(at);
+        }
     }
     // The start of a lock-delay is not stored, so only those move that have certainly started later.
     let latest_end = to.plus(LOCK_DELAY_MAX);
