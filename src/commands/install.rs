@@ -7,6 +7,7 @@ mod init;
 mod join;
 mod layout;
 mod leave;
+mod removed_master;
 mod repeat;
 mod services;
 mod settings_text;

@@ -7,6 +7,8 @@ use std::path::Path;
 use hyper::Method;
 
 use super::layout::{Attempt, Layout, PRIVATE, PUBLIC, create_file, file_error, read_if_present, write_file};
+use super::removed_master::RemovedMaster;
+use super::repeat::with_key;
 use super::services::{self, Service, authority_file};
 use super::settings_text::Machine;
 use super::{MachineFlags, SecretArgument};
@@ -15,7 +17,7 @@ use crate::api::wire::join::{JoinRequest, JoinResponse, JoinToken};
 use crate::cli::client::http::{MasterClient, send_change};
 use crate::cli::client::json::{Json, unexpected_response};
 use crate::cli::commands::login;
-use crate::cli::output::print;
+use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, exit_code};
 use crate::domain::AgentId;
 use crate::env::SystemClock;
@@ -47,12 +49,25 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
     }
     let existing = layout.own_settings()?;
     check_same_cluster(&layout, &token)?;
+    let removed = match &existing {
+        Some(settings) => RemovedMaster::find(settings, &token.addresses).await,
+        None => None,
+    };
+    if removed.is_some() && !as_master {
+        return Err(RemovedMaster::error());
+    }
+    if !as_master && existing.as_ref().is_some_and(|settings| !settings.has_agent) {
+        let file = layout.settings.display();
+        print_note(&format!(
+            "this machine runs no agent; uncomment [agent] in {file}, and repeat this command"
+        ));
+    }
     let changes = existing.map(|settings| super::repeat::apply_flags(&layout, &settings, flags));
     let (mut restarted, existing) = (changes.transpose()?.unwrap_or_default(), layout.own_settings()?);
     let mut members = token.addresses.clone();
     let needs_agent = existing.is_none();
     let needs_master = as_master && !existing.as_ref().is_some_and(|settings| settings.has_master);
-    let has_joined = !needs_agent && !needs_master && is_key_accepted(&layout).await;
+    let has_joined = !needs_agent && !needs_master && removed.is_none() && is_key_accepted(&layout).await;
     if has_joined {
         print("This machine has joined already.\n")?;
     } else {
@@ -71,6 +86,19 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
             create_file(&layout.cluster_secret, &files.cluster_secret, PRIVATE)?;
             create_file(&layout.credentials, &files.credentials, PRIVATE)?;
             text.push_str(&machine.master_settings(&layout, masters));
+        }
+        if let Some(removed) = &removed {
+            // First, since an empty master without `join` would create another cluster.
+            text = with_key(
+                &with_key(&text, "master", "masters", None),
+                "master",
+                "join",
+                Some(&masters.join(",")),
+            );
+            write_file(&layout.settings, &text, layout.settings_mode())?;
+            removed
+                .reset(&layout, response.files.as_ref().ok_or_else(|| unexpected_response(&master))?)
+                .await?;
         }
         if needs_agent || needs_master {
             // The user may have added a password, and protected the file.
@@ -123,6 +151,13 @@ fn check_same_cluster(layout: &Layout, token: &JoinToken) -> Result<(), ExitErro
     let known = of_master.or(load_key(layout)?.and_then(|key| key.authority));
     if known.is_none_or(|known| known == token.fingerprint.to_string()) {
         return Ok(());
+    }
+    if !layout.settings.exists() {
+        // `leave` would not delete these.
+        layout.expect_no_master()?;
+        if !layout.is_unfinished(Attempt::Join) {
+            layout.expect_no_agent()?;
+        }
     }
     let text =
         "this machine belongs to another cluster than the token; to move it, first run 'platformd leave'";

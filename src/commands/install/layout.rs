@@ -135,9 +135,11 @@ impl Layout {
     }
 
     pub(super) fn expect_no_master(&self) -> Result<(), ExitError> {
-        [&self.cluster_secret, &self.credentials, &self.master_dir]
-            .into_iter()
-            .try_for_each(|it| expect_unused(it, &[]))
+        let paths = [&self.cluster_secret, &self.credentials, &self.master_dir].into_iter();
+        let errors = paths.filter_map(|path| expect_unused(path, &[]).err());
+        errors
+            .reduce(|all, next| ExitError::new(all.code, format!("{}\nerror: {}", all.message, next.message)))
+            .map_or(Ok(()), Err)
     }
 
     pub(super) fn expect_no_agent(&self) -> Result<(), ExitError> {

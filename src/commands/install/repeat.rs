@@ -128,7 +128,7 @@ fn with_address(
 }
 
 /// Without a value, makes the line of the key a comment.
-fn with_key(text: &str, table: &str, key: &str, value: Option<&str>) -> String {
+pub(super) fn with_key(text: &str, table: &str, key: &str, value: Option<&str>) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let header = lines.iter().position(|line| line.trim() == format!("[{table}]"));
     let setting = value.map(|value| format!("{key} = {}", quote(value)));

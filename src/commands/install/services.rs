@@ -1,5 +1,6 @@
 //! Writes the systemd units, starts and stops them, and waits until master and agent are ready.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::api::Credentials;
 use crate::cli::client::http::{MasterClient, get, send};
 use crate::cli::client::json::Json;
 use crate::cli::client::without_leader::LocalMaster;
-use crate::cli::output::print;
+use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, exit_code};
 use crate::env::process_identity::{ProcessIdentity, all_pids};
 use crate::protocol::AgentNotReady;
@@ -32,6 +33,10 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The leader refuses an agent for up to 10 s after its machine has crashed.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(20);
+/// After this time, the user learns what the wait is for, and a service without a process has failed.
+const START_TIME: Duration = Duration::from_secs(10);
+/// A service has failed once it has had so many processes.
+const STARTS_MAX: usize = 4;
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,8 +138,43 @@ impl Service {
         if has_systemd(layout) { systemctl(&["daemon-reload"]).await } else { Ok(()) }
     }
 
-    fn log_advice(self) -> String {
-        format!("see 'journalctl -u {}' and 'platformd doctor', then repeat this command", self.unit())
+    async fn wait(self, settings: &OwnSettings) -> Result<(), ExitError> {
+        if self == Self::Master {
+            let master = MasterSettings::from_flags(settings.file.master.clone())?;
+            let ready = wait_until_ready(|| local_master(&master, None)).await;
+            return ready.map(drop).map_err(|why| self.not_ready(&why.message));
+        }
+        match wait_for_agent(&AgentSettings::from_flags(settings.file.agent.clone())?.http).await {
+            Registration::Registered => Ok(()),
+            Registration::Refused(reason) => Err(refused(&reason)),
+            _ => Err(self.not_ready("it has not registered with a leader")),
+        }
+    }
+
+    /// Returns if the service has no process, or keeps restarting.
+    async fn wait_for_failure(self, layout: &Layout) {
+        let (mut pids, mut seen_at, mut started) = (BTreeSet::new(), Instant::now(), Some(Instant::now()));
+        while seen_at.elapsed() < START_TIME && pids.len() < STARTS_MAX {
+            sleep(POLL_PAUSE * 5).await;
+            let Some(pid) = running_servers(&layout.settings, self.command()).min() else { continue };
+            pids.insert(pid);
+            seen_at = Instant::now();
+            if started.take_if(|at| at.elapsed() >= START_TIME).is_some() {
+                print_note(&format!(
+                    "waiting up to {} s for the {}; it needs a majority of the masters, and their cluster ports must be open",
+                    READY_TIMEOUT.as_secs(),
+                    self.command()
+                ));
+            }
+        }
+    }
+
+    fn not_ready(self, why: &str) -> ExitError {
+        let (server, unit) = (self.command(), self.unit());
+        let text = format!(
+            "the {server} is not ready ({why}); see 'journalctl -u {unit}' and 'platformd doctor', then repeat this command"
+        );
+        ExitError::new(exit_code::FAILED, text)
     }
 }
 
@@ -197,23 +237,10 @@ pub(super) async fn start(
     for (service, unit) in services.iter().zip(&units) {
         systemctl(&["enable", unit]).await?;
         systemctl(&[if restarted.contains(service) { "restart" } else { "start" }, unit]).await?;
-        let ready = match service {
-            Service::Master => {
-                let master = MasterSettings::from_flags(settings.file.master.clone())?;
-                wait_until_ready(|| local_master(&master, None)).await.map(drop)
-            }
-            Service::Agent => {
-                match wait_for_agent(&AgentSettings::from_flags(settings.file.agent.clone())?.http).await {
-                    Registration::Registered => Ok(()),
-                    Registration::Refused(reason) => return Err(refused(&reason)),
-                    _ => Err(ExitError::new(exit_code::FAILED, "it has not registered with a leader")),
-                }
-            }
-        };
-        ready.map_err(|why| {
-            let text = format!("the {} is not ready ({why}); {}", service.command(), service.log_advice());
-            ExitError::new(exit_code::FAILED, text)
-        })?;
+        tokio::select! {
+            ready = service.wait(settings) => ready?,
+            () = service.wait_for_failure(layout) => return Err(service.not_ready("it ends right after its start")),
+        }
         print(&format!("The {} runs.\n", service.command()))?;
     }
     Ok(true)
@@ -317,6 +344,11 @@ pub(super) fn local_master(
     let Some(https) = &settings.https else {
         return Err(ExitError::new(exit_code::USAGE, "the master has no HTTPS; set 'https' in its settings"));
     };
-    let url = format!("https://{}", https.address.listen.local());
+    let listen = &https.address.listen;
+    // IPv6 may have been turned off since the settings were written.
+    let url = match listen.is_wildcard() && std::net::UdpSocket::bind("[::1]:0").is_err() {
+        true => format!("https://127.0.0.1:{}", listen.port()),
+        false => format!("https://{}", listen.local()),
+    };
     MasterClient::new(url, authorization, Some(&authority_file(&settings.data_dir)))
 }

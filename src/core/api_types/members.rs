@@ -26,6 +26,9 @@ pub struct Member {
     /// The host name of its machine; `None` until it has reported one to the master that responds.
     pub machine: Option<String>,
     pub is_voter: bool,
+    /// It only calls the members: it was removed, or waits to be added.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_non_member: bool,
     pub is_leader: bool,
     pub is_reachable: bool,
     pub entries_behind: Option<u64>,

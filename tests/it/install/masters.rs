@@ -82,3 +82,18 @@ fn sets_up_masters_without_agents() {
     let _agent = first.start_agent();
     assert_eq!(first.list("agents").len(), 1);
 }
+
+#[test]
+fn removed_master_joins_again_and_keeps_its_earlier_state() {
+    let (first, _master, _) = Machine::first();
+    let (second, mut removed) = first.add_master(&[]);
+    eventually("it has the state", || second.path(MASTER_DIR).join("ca.pem").exists().then_some(()));
+    let join = || second.set_up(&["join", &first.create_token(&["master"]), "--master"]).expect_success();
+    assert!(join().contains("has joined already"), "a member without a vote was not removed");
+    first.run(&["members", "remove", &second.cluster]).expect_success();
+    assert!(join().contains("had been removed"));
+    removed.wait();
+    let _master = second.start_master();
+    let kept = second.path("var/lib/platformd/master.removed").read_dir().unwrap().next().unwrap().unwrap();
+    assert!(kept.path().join("master/identity.json").exists());
+}
