@@ -198,6 +198,9 @@ impl EventLoop {
             report.set_project_problem(&problem);
         }
         report.image_volumes = self.image_volumes();
+        if let Some(probe) = self.operations.port_probe.as_ref().filter(|_| self.core.can_send(Level::V0_4)) {
+            report.ports = probe.machine_ports();
+        }
         if self.core.can_send(Level::V0_3) && self.sent_machine.as_ref() != Some(&report) {
             self.sent_machine = Some(report.clone());
             self.send(FromAgent::Machine(report));

@@ -3,6 +3,8 @@
 #[cfg(not(feature = "sim"))]
 pub(super) mod port_probe;
 #[cfg(not(feature = "sim"))]
+pub mod reserved_ports;
+#[cfg(not(feature = "sim"))]
 pub mod resources;
 #[cfg(not(feature = "sim"))]
 pub(super) mod sock_diag;

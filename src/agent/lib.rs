@@ -140,6 +140,11 @@ pub trait PortProbe: Send + Sync + 'static {
     /// Describes the process that listens on `port`, if it can be found. Slow: searches all processes.
     fn process_on(&self, port: u16) -> Option<String>;
 
+    /// As of the latest scan. It does not block.
+    fn machine_ports(&self) -> platformd_core::domain::machine_ports::MachinePorts {
+        Default::default()
+    }
+
     /// Who listens on the TCP port `port`. Slow: searches all processes.
     fn listener(&self, _port: u16, _task: &driver::TaskHandle) -> Listener {
         Listener::Unknown

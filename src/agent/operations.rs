@@ -63,7 +63,7 @@ pub(super) struct Operations {
     driver: Arc<dyn TaskDriver>,
     volume_requests: mpsc::Sender<VolumeRequest>,
     holds: Arc<VolumeHolds>,
-    port_probe: Option<Arc<dyn PortProbe>>,
+    pub(super) port_probe: Option<Arc<dyn PortProbe>>,
     proxy: Option<Arc<dyn HostProxy>>,
     metrics: RuntimeMetrics,
     probe_host: String,

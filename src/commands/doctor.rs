@@ -4,6 +4,7 @@ mod cluster;
 mod firewall;
 mod machine;
 mod network;
+mod visitors;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -130,10 +131,15 @@ pub async fn doctor(
         ),
     };
     let local = setup.clone();
+    let published = visitors::published_ports(&setup, master.as_ref().ok()).await;
     let mut findings = vec![first];
     findings.extend(
         env::blocking(move || {
-            machine::check(&local).into_iter().chain(network::check(&local)).chain(firewall::check(&local))
+            machine::check(&local)
+                .into_iter()
+                .chain(network::check(&local))
+                .chain(visitors::check_ipv6(&local))
+                .chain(firewall::check(&local, published.as_deref()))
         })
         .await,
     );

@@ -92,7 +92,13 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Agent(flags) => {
             let source = parsed.config.filter(|_| flags.allow.is_none());
             let allow_source = source.map(|path| allow_source(path, &file.agent));
-            Command::Agent(AgentSettings { allow_source, ..AgentSettings::from_flags(flags.or(file.agent))? })
+            let master = file.master.cluster.is_some().then(|| MasterSettings::from_flags(file.master));
+            let master = master.and_then(Result::ok).map(Box::new);
+            Command::Agent(AgentSettings {
+                allow_source,
+                master,
+                ..AgentSettings::from_flags(flags.or(file.agent))?
+            })
         }
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
         CliCommand::Local(LocalCommand::Install(command)) => {

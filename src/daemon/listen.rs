@@ -31,8 +31,10 @@ impl Bound {
 /// Binds the address given by `flag`.
 pub(super) async fn bind(flag: &str, address: &Address) -> Result<Bound, ExitError> {
     let until = Instant::now() + PORT_RETRY_TIMEOUT;
+    let usable = |ip| std::net::SocketAddr::new(super::own_ports::usable(ip), address.port()).to_string();
+    let text = address.host().parse().map_or_else(|_| address.to_string(), usable);
     let listener = loop {
-        match TcpListener::bind(address.as_str()).await {
+        match TcpListener::bind(text.as_str()).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {
                 sleep(PORT_RETRY_INTERVAL).await;
             }

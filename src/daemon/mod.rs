@@ -15,6 +15,8 @@ mod dev;
 #[cfg(not(feature = "sim"))]
 mod dns;
 #[cfg(not(feature = "sim"))]
+pub(crate) mod engine;
+#[cfg(not(feature = "sim"))]
 mod https;
 mod joined_agents;
 #[cfg(not(feature = "sim"))]
@@ -25,6 +27,8 @@ pub mod master;
 #[cfg(not(feature = "sim"))]
 mod master_report;
 mod metrics;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod own_ports;
 #[cfg(not(feature = "sim"))]
 mod process;
 #[cfg(not(feature = "sim"))]

@@ -1,6 +1,6 @@
 //! Runs a master, an agent, the proxy or `dev` as the server of this process.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,9 @@ use super::listen::bind;
 use super::master::{MasterConfig, RunningMaster};
 use super::reload::{Hangups, ReloadedFiles};
 use super::signals::Stop;
-use super::{Supervisor, agent, dev, dns, master, runtimes, secrets};
+use super::{Supervisor, agent, dev, dns, engine, master, own_ports, runtimes, secrets};
 use crate::agent::driver::TaskDriver;
+use crate::agent::host::reserved_ports::{PortScanSettings, PortScanner};
 use crate::agent::{AgentDataDir, AgentSettings, HostDns, HostProxy, KernelPorts, ProxyClient, RunningProxy};
 use crate::api;
 use crate::cli::{self, ExitError, exit_code};
@@ -52,13 +53,14 @@ pub(crate) fn serve_dev(settings: DevSettings, stop: &Stop) -> Result<(), ExitEr
 
 pub(crate) fn serve_proxy(flags: ProxyFlags, stop: &Stop) -> Result<(), ExitError> {
     init_server_process(&LogSettings { filter: "info".to_owned(), format: telemetry::LogFormat::Text })?;
+    let usable = |address: SocketAddr| SocketAddr::new(own_ports::usable(address.ip()), address.port());
     let ingress = proxy::IngressSettings {
-        http: flags.ingress_http,
-        https: flags.ingress_https,
+        http: flags.ingress_http.map(usable),
+        https: flags.ingress_https.map(usable),
         group: flags.ingress_group,
         trusted_proxies: flags.trusted_proxies,
     };
-    let ended = proxy::run(&flags.socket, flags.listen, ingress, stop.requested());
+    let ended = proxy::run(&flags.socket, own_ports::usable(flags.listen), ingress, stop.requested());
     ended.map_err(|error| ExitError::new(exit_code::FAILED, error.to_string()))
 }
 
@@ -299,11 +301,14 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
     let exec = settings.allow.exec.then(|| security.clone());
-    let projects = match &proxy {
-        _ if !runtimes.has_docker => ProjectSupport::default(),
-        Some(proxy) => proxy.projects().prepare(publish_on, settings.peer_port).await,
-        None => ProjectSupport { peer_port: None, problem: Some(crate::agent::NO_PROXY_PROBLEM.to_owned()) },
+    let projects = match runtimes.has_docker {
+        true => prepare_projects(&settings, proxy.as_deref(), publish_on).await,
+        false => ProjectSupport::default(),
     };
+    if let Some(reason) = projects.problem.as_ref().filter(|_| proxy.is_some()) {
+        tracing::warn!(reason, "this agent runs no Compose projects");
+    }
+    let peer = projects.peer_port.map(|port| SocketAddr::new(publish_on, port));
     let agent_settings = AgentSettings {
         projects,
         security,
@@ -317,11 +322,21 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };
     let _dns = dns.zip(agent_dns.as_ref()).map(|(dns, agent_dns)| dns.start(agent_dns.catalog()));
-    let parts = runtime_parts(runtimes.driver, proxy.as_ref(), agent_dns);
+    let scanner = PortScanner::start(PortScanSettings {
+        data_dir: settings.data_dir.clone(),
+        configured: own_ports::configured(&settings, peer),
+        cluster_ports: settings.masters.iter().map(Address::port).collect(),
+        task_ports: agent_settings.totals.ports.clone(),
+        proxy: proxy.clone().zip(settings.proxy),
+    })
+    .await;
+    let mut parts = runtime_parts(runtimes.driver, proxy.as_ref(), agent_dns);
+    parts.ports = Some(scanner.ports.clone());
     let running = agent::start(agent_dir, agent_settings, parts).map_err(IntoExit::into_exit)?;
     // The proxy outlives this process, so nothing may fail after its start.
     let proxy = proxy.map(RunningProxy::start);
     let http_shutdown = CancellationToken::new();
+    running.supervisor.spawn("port scanner", http_shutdown.clone().run_until_cancelled_owned(scanner.run()));
     runtimes::start_log_sink(&running, settings.log_sink, agent_name, http_shutdown.clone());
     let server = runtimes::serve(
         &running,
@@ -343,6 +358,21 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     // The server has a time limit of its own.
     let _ = server.await;
     ended
+}
+
+async fn prepare_projects(
+    settings: &settings::AgentSettings,
+    proxy: Option<&ProxyClient>,
+    listen: IpAddr,
+) -> ProjectSupport {
+    let unsupported =
+        |problem: String| ProjectSupport { problem: Some(problem), ..ProjectSupport::default() };
+    let Some(proxy) = proxy else { return unsupported(crate::agent::NO_PROXY_PROBLEM.to_owned()) };
+    let socket = engine::socket_of(settings);
+    match env::blocking(move || engine::version(&socket).ok()?.project_problem()).await {
+        Some(problem) => unsupported(format!("{problem}; use Docker, as root")),
+        None => proxy.projects().prepare(listen, settings.peer_port).await,
+    }
 }
 
 /// Waits until the machine has another address than the detected one that is in use. The next start takes the new one.

@@ -30,6 +30,8 @@ pub struct AgentSettings {
     pub allow: Allow,
     /// `None` if `allow` is not from a settings file.
     pub allow_source: Option<AllowSource>,
+    /// The master in the same settings file.
+    pub master: Option<Box<super::MasterSettings>>,
     pub detected_address: Option<DetectedAddress>,
     /// Directory with the secrets of apps, one file each.
     pub secrets_dir: Option<PathBuf>,
@@ -117,6 +119,7 @@ impl AgentSettings {
             attributes: machine::attributes(flags.attributes)?,
             allow: allow(flags.allow)?,
             allow_source: None,
+            master: None,
             detected_address,
             secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,

@@ -168,6 +168,7 @@ fn reads_log_entry_about_settings_and_machines() {
     ];
     let report = MachineReport {
         lacks_restic: false,
+        ports: Default::default(),
         is_low_on_memory: false,
         image_volumes: Vec::new(),
         name: "m1".to_owned(),

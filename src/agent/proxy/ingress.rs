@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use platformd_core::protocol::{AcmeChallenge, HostCertificate, IngressChanges};
+use platformd_core::protocol::{AcmeChallenge, HostCertificate, IngressChanges, LoadBalancing};
 
 /// Keeps messages far below the maximum frame size.
 const CERTIFICATES_PER_MESSAGE_MAX: usize = 200;
@@ -22,6 +22,8 @@ pub(super) struct IngressState {
     has_unsent_ids: bool,
     has_unsent_hosts: bool,
     has_unsent_challenges: bool,
+    load_balancing: Option<LoadBalancing>,
+    has_unsent_load_balancing: bool,
 }
 
 impl IngressState {
@@ -34,7 +36,11 @@ impl IngressState {
             certificate_ids,
             challenges,
             projects: _,
+            load_balancing,
         } = changes;
+        if load_balancing.is_some() {
+            (self.load_balancing, self.has_unsent_load_balancing) = (load_balancing, true);
+        }
         if cluster_hosts.is_some() {
             (self.cluster_hosts, self.guards_ports, self.has_unsent_hosts) =
                 (cluster_hosts, guards_ports, true);
@@ -68,6 +74,7 @@ impl IngressState {
         IngressChanges {
             cluster_hosts: self.cluster_hosts.clone(),
             guards_ports: self.guards_ports,
+            load_balancing: self.load_balancing.clone(),
             certificates: self.certificates.values().cloned().collect(),
             ..IngressChanges::default()
         }
@@ -77,6 +84,7 @@ impl IngressState {
     pub(super) fn send_again(&mut self) {
         self.unsent_certificates.extend(self.certificates.keys().cloned());
         (self.has_unsent_ids, self.has_unsent_hosts, self.has_unsent_challenges) = (true, true, true);
+        self.has_unsent_load_balancing = true;
     }
 
     /// Empty when the proxy has everything. Certificates are dropped only after all new ones were sent.
@@ -87,6 +95,9 @@ impl IngressState {
         }
         if std::mem::take(&mut self.has_unsent_challenges) {
             changes.challenges.clone_from(&self.challenges);
+        }
+        if std::mem::take(&mut self.has_unsent_load_balancing) {
+            changes.load_balancing.clone_from(&self.load_balancing);
         }
         let added = self.unsent_certificates.iter().filter_map(|id| self.certificates.get(id));
         changes.certificates = added.take(CERTIFICATES_PER_MESSAGE_MAX).cloned().collect();

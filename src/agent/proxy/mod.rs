@@ -49,6 +49,7 @@ use platformd_base::env::process_identity::{self, ProcessIdentity};
 use platformd_base::telemetry::{SampledHistogram, Samples, metrics};
 use platformd_base::transport::Connection;
 use platformd_core::domain::Sorting as _;
+use platformd_core::domain::machine_ports::ReservedAddresses;
 use platformd_core::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
 use platformd_core::protocol::{
     ProxyReport, RecentTraffic, RequestResult, RequestTotals, Routes, RoutesApplied, Traffic, resolver_socket,
@@ -228,6 +229,12 @@ impl ProxyClient {
         let report = self.report.borrow();
         let closed = report.closed_ports.iter().find(|port| port.service_port == service_port)?;
         Some(closed.reason.clone())
+    }
+
+    /// Keeps the service ports off these addresses.
+    pub fn set_reserved(&self, reserved: ReservedAddresses) {
+        self.update(|table| table.set_reserved(reserved, self.settings.listen.is_unspecified()));
+        self.changed.notify_one();
     }
 
     /// Changes the table, and reports the result to the agent.

@@ -7,9 +7,11 @@ use super::project_rules::ProjectPorts;
 use super::project_state::ProjectState;
 use crate::IngressSettings;
 use platformd_core::domain::Sorting as _;
+use platformd_core::domain::machine_ports::{PortOwner, ReservedAddresses};
 use platformd_core::domain::{AgentId, AppId, PortRanges, TaskId, is_in_ingress_group};
 use platformd_core::protocol::{
     ClosedPort, Fence, IngressChanges, IngressReport, ProjectApp, Routes, RoutesApplied, ServiceRoutes,
+    SharedPort, TrafficMode,
 };
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
@@ -24,6 +26,10 @@ pub(super) struct RouteTable {
     stored: Option<Routes>,
     /// Host ports of the tasks of each agent on this host. The proxy does not listen on them.
     task_ports: BTreeMap<AgentId, PortRanges>,
+    /// Only those that overlap with the address of the service ports.
+    reserved: ReservedAddresses,
+    /// Whether [`SharedPort::Api`] stays off loopback.
+    spares_loopback: bool,
     settings: IngressSettings,
     /// The running proxy could not be replaced, and may be too old for private ports.
     is_proxy_outdated: bool,
@@ -172,9 +178,29 @@ impl RouteTable {
         is_changed
     }
 
-    /// Service ports that are host ports of tasks on this host.
+    pub(super) fn set_reserved(&mut self, reserved: ReservedAddresses, spares_loopback: bool) {
+        if reserved != self.reserved {
+            self.unsent.add(self.reserved.keys().chain(reserved.keys()).map(std::net::SocketAddr::port));
+        }
+        (self.reserved, self.spares_loopback) = (reserved, spares_loopback);
+    }
+
+    /// The program that could not start while the proxy listens on this service port.
+    fn owner(&self, port: u16) -> Option<PortOwner> {
+        let mut same_port = self.reserved.iter().filter(|(address, _)| address.port() == port);
+        same_port.find_map(|(address, owner)| {
+            let service = self.services.get(&port).filter(|it| it.mode != TrafficMode::Udp)?;
+            let is_spared = self.spares_loopback && service.exposure.shared == Some(SharedPort::Api);
+            (!is_spared || !address.ip().is_loopback()).then_some(*owner)
+        })
+    }
+
+    fn is_withheld(&self, port: u16) -> bool {
+        self.is_task_port(port) || self.owner(port).is_some()
+    }
+
     fn withheld_ports(&self) -> BTreeSet<u16> {
-        self.services.keys().copied().filter(|port| self.is_task_port(*port)).collect()
+        self.services.keys().copied().filter(|port| self.is_withheld(*port)).collect()
     }
 
     fn is_too_new(&self, port: u16) -> bool {
@@ -214,7 +240,7 @@ impl RouteTable {
             return PortRanges::default();
         }
         let closed: BTreeSet<u16> = self.applied.closed_ports.iter().map(|port| port.service_port).collect();
-        let is_open = |port: &u16| !closed.contains(port) && !self.is_task_port(*port);
+        let is_open = |port: &u16| !closed.contains(port) && !self.is_withheld(*port);
         PortRanges::of(self.services.keys().copied().filter(is_open))
     }
 
@@ -266,8 +292,8 @@ impl RouteTable {
     /// The host names of a service port are served even while a task has the port.
     fn for_proxy(&self, port: u16) -> Option<ServiceRoutes> {
         let mut service = self.services.get(&port).filter(|_| !self.is_too_new(port))?.clone();
-        service.exposure.is_withheld = self.is_task_port(port);
-        (!service.exposure.is_withheld || !service.exposure.hosts.is_empty()).then_some(service)
+        service.exposure.is_withheld = self.is_withheld(port);
+        (!self.is_task_port(port) || !service.exposure.hosts.is_empty()).then_some(service)
     }
 
     /// The report for the leader.
@@ -288,7 +314,10 @@ impl RouteTable {
         let withheld = self.withheld_ports();
         let mut report = self.applied.clone();
         report.closed_ports.retain(|port| !withheld.contains(&port.service_port));
-        report.closed_ports.extend(withheld.into_iter().map(|port| closed(port, TASK_PORT_REASON)));
+        report.closed_ports.extend(withheld.into_iter().map(|port| match self.owner(port) {
+            Some(owner) => closed(port, &format!("port is reserved for {owner}")),
+            None => closed(port, TASK_PORT_REASON),
+        }));
         let too_new = self.services.keys().filter(|port| self.is_too_new(**port));
         report.closed_ports.extend(too_new.map(|port| closed(*port, OUTDATED_REASON)));
         report.closed_ports.order_by_key(|port| port.service_port);
@@ -300,7 +329,7 @@ impl RouteTable {
 mod tests {
     use super::*;
     use platformd_core::domain::{ClusterId, TaskId};
-    use platformd_core::protocol::{Endpoint, TrafficMode};
+    use platformd_core::protocol::Endpoint;
 
     fn fence(term: u64, index: u64) -> Fence {
         Fence { cluster: ClusterId::new("c"), epoch: 1, term, index }

@@ -13,7 +13,7 @@ use super::checksummed_file;
 use crate::{HostDns, HostProxy};
 use platformd_base::env::{self, Clock, fs};
 use platformd_core::domain::{TaskId, Timestamp};
-use platformd_core::protocol::{CatalogChanges, IngressChanges, ProjectChanges, Routes};
+use platformd_core::protocol::{CatalogChanges, IngressChanges, LoadBalancing, ProjectChanges, Routes};
 
 /// Has mode 600, since it contains the keys of certificates.
 const FILE: &str = "traffic.copy";
@@ -113,7 +113,8 @@ impl TrafficCopy {
             let fences = applied.into_iter().chain(proxy.copy_routes().map(|routes| routes.fence));
             if let Some(fence) = fences.max_by_key(|fence| (fence.epoch, fence.term, fence.index)) {
                 let projects = ProjectChanges { full: true, ..ProjectChanges::default() };
-                let ingress = IngressChanges { projects, ..IngressChanges::default() };
+                let load_balancing = Some(LoadBalancing { is_draining: true, ..LoadBalancing::default() });
+                let ingress = IngressChanges { projects, load_balancing, ..IngressChanges::default() };
                 proxy.update_routes(Routes {
                     fence,
                     full: true,

@@ -71,7 +71,9 @@ fn accept_all(
     wrap: impl Fn(TcpStream) -> Accepted + Send + 'static,
 ) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
     let accepted = stream::unfold(listener, |listener| async { Some((listener.accept().await, listener)) });
-    accepted.map(move |accepted| accepted.map(|(stream, peer)| (wrap(stream), peer))).boxed()
+    // A listener on `::` sees a client of IPv4 as `::ffff:ADDRESS`.
+    let plain = |peer: SocketAddr| SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    accepted.map(move |accepted| accepted.map(|(stream, peer)| (wrap(stream), plain(peer)))).boxed()
 }
 
 /// How the requests of a connection arrive.

@@ -10,7 +10,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::endpoints::{self as body, EndpointList, Service};
-use platformd_core::domain::{AgentId, AppId, DatacenterName};
+use platformd_core::domain::{AgentId, AppId, DatacenterName, PortOrigin, TrafficMode};
 use platformd_core::endpoints::{AppHosts, Endpoint, RoutingTable, ServiceRoutes};
 use platformd_core::state::ClusterState;
 use platformd_master::service::status::{ClosedPorts, by_port, hostname};
@@ -49,6 +49,7 @@ pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result
             index: view.index,
             has_proxies: view.has_proxies(),
             proxy_host,
+            reserved_ports: view.reserved_ports().into_iter().collect(),
             services: services.collect(),
             conflicts: conflicts.collect(),
         }
@@ -74,7 +75,13 @@ fn service(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&ClosedP
     });
     let mut ports = state.current(&routes.app).into_iter().flat_map(|current| current.spec.ports());
     let port = ports.find(|port| port.service_port == routes.service_port);
+    let origin = state.current(&routes.app).and_then(|it| it.spec.port_origin(routes.service_port));
+    let (exposure, is_udp) = (&routes.exposure, routes.mode == TrafficMode::Udp);
+    let is_published =
+        !exposure.is_private && (exposure.is_of_project || origin == Some(PortOrigin::Definition));
+    let protocols = [(!is_udp).then_some("tcp"), (is_udp || exposure.has_udp).then_some("udp")];
     Service {
+        published: protocols.into_iter().flatten().filter(|_| is_published).map(str::to_owned).collect(),
         port_name: port.and_then(|port| port.name).map(str::to_owned),
         service_port: routes.service_port,
         app: routes.app.to_string(),

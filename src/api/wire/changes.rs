@@ -11,7 +11,7 @@ use platformd_core::api_types::definitions::{
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{ActionKind, AppId, GroupSettings, RunSpec, SpecVersion};
 use platformd_core::state::{ClusterState, InstanceRow};
-use platformd_master::service::{Preview, StartedDeployment, release_info};
+use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
 
 /// Maximum number of listed fields per app.
 const FIELDS_MAX: usize = 100;
@@ -21,6 +21,10 @@ const DANGERS_MAX: usize = 100;
 pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response: &mut DeployResponse) {
     for change in &preview.apps {
         let app = &change.app;
+        // As dangers, they are confirmed before anything changes.
+        let of_ports = change.spec.as_ref().map(|spec| port_warnings(state, spec)).unwrap_or_default();
+        response.warnings.retain(|warning| !of_ports.contains(&warning.message));
+        response.dangers.extend(of_ports.iter().map(|text| format!("{app}: {text}")));
         if let (Some(current), Some(new)) = (state.current(app), &change.spec) {
             response.dangers.extend(current.spec.dangers_of_change(app, new));
             let is_migrating =

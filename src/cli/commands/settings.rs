@@ -38,8 +38,10 @@ const NAMES: &str = "Settings:
   backup-keep NUMBER      Number of backups to keep [default: 48]
   image-store-size SIZE   Space on each master for images without a registry [default: 10G]
   log-sink URL            Server that gets the output of all tasks, such as loki://HOST:3100
+  reserved-hosts LIST     Host names that tokens with a scope cannot take, such as example.com,*.example.com
   trusted-networks LIST   Close assigned ports to all but the cluster and these networks, such as
-                          10.0.0.0/24,10.0.1.7, or 'none'";
+                          10.0.0.0/24,10.0.1.7, or 'none'
+  trusted-proxies LIST    Networks of load balancers whose forwarding headers and PROXY protocol are believed";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum SettingsCommand {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::process::Command;
 
+use super::visitors::{PublishedPort, check_published};
 use super::{Check, Finding, Setup};
 use crate::agent::host::resources;
 use crate::agent::stored_peer_port;
@@ -58,8 +59,8 @@ impl fmt::Display for Range {
     }
 }
 
-/// Empty without an active firewall.
-pub(super) fn check(setup: &Setup) -> Vec<Finding> {
+/// Empty without an active firewall. `published` is `None` if the cluster could not be asked.
+pub(super) fn check(setup: &Setup, published: Option<&[PublishedPort]>) -> Vec<Finding> {
     let needed = needed_ports(setup);
     if needed.is_empty() {
         return Vec::new();
@@ -71,7 +72,12 @@ pub(super) fn check(setup: &Setup) -> Vec<Finding> {
     let mut findings = Vec::new();
     match output("ufw", &["status", "verbose"]) {
         Some(Ok(status)) => {
-            findings.extend(parse_ufw(&status).map(|it| finding("ufw", &ufw_rules(&it, &needed, setup))));
+            if let Some(allowed) = parse_ufw(&status) {
+                findings.push(finding("ufw", &ufw_rules(&allowed, &needed, setup)));
+                findings.extend(check_published("ufw", published, |port| {
+                    (!port.is_open_in_ufw(&status)).then(|| format!("ufw allow {port}"))
+                }));
+            }
         }
         Some(Err(())) if !is_root => findings.push(unknown("ufw")),
         _ => {}
@@ -81,6 +87,12 @@ pub(super) fn check(setup: &Setup) -> Vec<Finding> {
             let sources = output("firewall-cmd", &["--zone=trusted", "--list-sources"]).and_then(Result::ok);
             let allowed = parse_firewalld(&zone, &sources.unwrap_or_default());
             findings.push(finding("firewalld", &firewalld_rules(&allowed, &needed)));
+            findings.extend(check_published("firewalld", published, |port| {
+                let ports_of =
+                    |name: &str| output("firewall-cmd", &[&format!("--info-service={name}")])?.ok();
+                let rule = format!("firewall-cmd --add-port={port}");
+                (!port.is_open_in_firewalld(&zone, ports_of)).then(|| format!("{rule}; {rule} --permanent"))
+            }));
         }
         Some(Err(())) if !is_root => findings.push(unknown("firewalld")),
         _ => {}

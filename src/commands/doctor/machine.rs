@@ -1,18 +1,16 @@
 //! Checks the clock, disks, cgroups, Docker and the limit of open files.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::net::UnixStream;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
-use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::{Check, Finding, Setup};
-use crate::agent::driver::docker::socket;
+use crate::daemon::engine;
 use crate::domain::Sorting as _;
 use crate::env;
 use crate::settings::{AgentSettings, Runtime};
@@ -27,9 +25,6 @@ const FREE_MIB_MIN: u64 = 1_024;
 
 /// A master needs one for each agent and client.
 const OPEN_FILES_MIN: u64 = 65_536;
-
-const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
-const DOCKER_RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
@@ -167,22 +162,20 @@ fn cgroups() -> Finding {
     )
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct EngineVersion {
-    version: String,
-}
-
 fn docker(agent: &AgentSettings) -> Finding {
     let check = Check("Docker");
     if agent.runtime == Runtime::Process {
         return check.ok("is not needed: the agent runs only processes");
     }
-    let path = socket::choose(agent.docker_socket.as_deref(), &agent.data_dir.join(socket::MARKER));
+    let path = engine::socket_of(agent);
     let shown = path.display();
     let fix = "install and start Docker or Podman, then restart the agent; or set runtime = \"process\"";
-    match engine_version(&path) {
-        Ok(version) => check.ok(format!("version {version} answers at {shown}")),
+    match engine::version(&path).map(|found| (found.project_problem(), found.version)) {
+        Ok((Some(problem), version)) => check.warning(
+            format!("version {version} answers at {shown}, but {problem}"),
+            "for projects, install Docker, set docker-socket in [agent], and restart the agent",
+        ),
+        Ok((None, version)) => check.ok(format!("version {version} answers at {shown}")),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             check.not_checked(format!("cannot connect to {shown}: {error}"), "run this command as root")
         }
@@ -191,15 +184,4 @@ fn docker(agent: &AgentSettings) -> Finding {
         }
         Err(error) => check.warning(format!("no answer at {shown}, so no containers run here: {error}"), fix),
     }
-}
-
-fn engine_version(socket: &Path) -> io::Result<String> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(DOCKER_TIMEOUT))?;
-    // With HTTP/1.0, the body is not chunked and ends with the connection.
-    stream.write_all(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-    let mut response = String::new();
-    stream.take(DOCKER_RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
-    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    Ok(serde_json::from_str::<EngineVersion>(body)?.version)
 }

@@ -25,6 +25,8 @@ use crate::cli::commands::members::wait_for_image_copies;
 use crate::cli::output::terminal::escape_line;
 use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, MasterAddress, exit_code};
+use crate::daemon::engine;
+use crate::domain::stored_image::CLUSTER_REGISTRY;
 use crate::settings::{AgentSettings, MasterSettings};
 use crate::transport::AgentKeyFile;
 
@@ -49,6 +51,13 @@ pub(super) async fn leave(address: MasterAddress, flags: &LeaveFlags) -> Result<
         exit_code::DATA => failed(format!("{file} was not written by 'platformd init' or 'platformd join'; see 'Remove a machine' in the manual")),
         _ => error,
     })?;
+    if settings.is_none() && layout.is_unfinished(Attempt::Join) {
+        if !flags.local {
+            return Err(failed(format!("'platformd join' has not finished on this machine; {LOCAL_ADVICE}")));
+        }
+        let _lock = layout.lock()?;
+        return clean(&layout, &Servers { master: None, agent: None }, true).await;
+    }
     let settings =
         settings.ok_or_else(|| failed(format!("this machine is not set up: {file} does not exist")))?;
     let _lock = layout.lock()?;
@@ -95,10 +104,12 @@ async fn leave_cluster(
     address: MasterAddress,
     force: bool,
 ) -> Result<(), ExitError> {
-    if let Some(agent) = &servers.agent
-        && let Registration::Refused(reason) = services::registration(&agent.http).await
-    {
-        return Err(services::refused(&reason));
+    let registration = match &servers.agent {
+        Some(agent) => services::registration(&agent.http).await,
+        None => Registration::NoAnswer,
+    };
+    if let Registration::Refused(reason) = &registration {
+        return Err(services::refused(reason));
     }
     let cluster = connect(layout, address).await?;
     let key = read_if_present(&layout.agent_key)?.and_then(|text| AgentKeyFile::parse(&text)?.ok());
@@ -130,6 +141,11 @@ async fn leave_cluster(
         wait_for_image_copies(&cluster, std::slice::from_ref(&member.id)).await?;
     }
     if let Some(agent) = &agent {
+        if agent.tasks > 0 && !matches!(registration, Registration::Registered) {
+            print_note(
+                "the agent is not connected, so its instances count as moved only once it is unreachable; start it to shorten the wait",
+            );
+        }
         drain(&cluster, agent, force).await?;
         if !force {
             // A volume may have come before the drain began. The removal below is forced, since the leader may not
@@ -264,6 +280,9 @@ async fn clean(layout: &Layout, servers: &Servers, keeps_state: bool) -> Result<
     if let Some(agent) = &servers.agent {
         crate::daemon::remove_leftovers(agent).await?;
     }
+    let socket = servers.agent.as_ref().map(engine::socket_of);
+    let has_images =
+        crate::env::blocking(move || socket.is_some_and(|it| engine::has_stored_images(&it))).await;
     // Below another root, agents share the machine.
     if layout.root.is_none() {
         cgroup::remove_empty_parents();
@@ -292,6 +311,10 @@ async fn clean(layout: &Layout, servers: &Servers, keeps_state: bool) -> Result<
     }
     let backups = layout.path(super::layout::BACKUP_DIR);
     kept.push(("Backups", &backups));
+    let earlier = super::removed_master::earlier_states(
+        servers.master.as_ref().map_or(&layout.master_dir, |it| &it.data_dir),
+    );
+    kept.push(("Earlier states of the master, with the cluster secret", &earlier));
     Service::Agent.delete_unit(layout).await?;
     Service::Master.delete_unit(layout).await?;
     [Attempt::Init, Attempt::Join].into_iter().try_for_each(|attempt| layout.finish(attempt))?;
@@ -300,9 +323,8 @@ async fn clean(layout: &Layout, servers: &Servers, keeps_state: bool) -> Result<
     print("platformd no longer runs on this machine.\n")?;
     kept.retain(|(_, path)| path.exists());
     let line = |(what, path): &(&str, &Path)| format!("  {what}: {}\n", escape_line(&path.to_string_lossy()));
-    if kept.is_empty() {
-        Ok(())
-    } else {
-        print(&format!("Still on disk:\n{}", kept.iter().map(line).collect::<String>()))
-    }
+    let images =
+        has_images.then(|| format!("  Images of your apps: {CLUSTER_REGISTRY}/... in 'docker images'\n"));
+    let lines: String = kept.iter().map(line).chain(images).collect();
+    if lines.is_empty() { Ok(()) } else { print(&format!("Still on disk:\n{lines}")) }
 }

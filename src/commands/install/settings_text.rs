@@ -8,6 +8,7 @@ use super::layout::{HEADER, Layout};
 use crate::cli::client::json::Json;
 use crate::cli::output::print_note;
 use crate::cli::{ExitError, exit_code};
+use crate::daemon::own_ports::has_dual_stack;
 use crate::domain::Address;
 use crate::env::process::process_on_port;
 use crate::settings::source_address;
@@ -52,6 +53,15 @@ impl<'a> Machine<'a> {
         }
     }
 
+    /// Visitors may use another family of addresses than the machines do between them.
+    fn has_ipv6_visitors(&self) -> bool {
+        !self.address.is_loopback() && has_dual_stack()
+    }
+
+    fn public(&self, port: u16) -> String {
+        if self.has_ipv6_visitors() { format!("[::]:{port}") } else { self.listening(port) }
+    }
+
     fn plain_http(&self) -> String {
         let port = self.flags.http_port();
         if self.address.is_loopback() { self.advertised(port) } else { format!("127.0.0.1:{port}") }
@@ -61,7 +71,7 @@ impl<'a> Machine<'a> {
     pub(super) fn check_ports(&self, for_master: bool, for_agent: bool) -> Result<(), ExitError> {
         let flags = self.flags;
         let ports = [
-            (for_master, "--https-port", flags.https_port(), self.listening(flags.https_port())),
+            (for_master, "--https-port", flags.https_port(), self.public(flags.https_port())),
             (for_master, "--http-port", flags.http_port(), self.plain_http()),
             (for_master, "--cluster-port", flags.cluster_port(), self.listening(flags.cluster_port())),
             (
@@ -97,7 +107,7 @@ cluster-secret-file = {}
 masters = {}
 hostname = {}
 {}http = {}
-{}{}# attributes = \"rack:r1;zone:a\"
+{}{}{}# attributes = \"rack:r1;zone:a\"
 {}
 ",
             quote_path(&layout.agent_dir),
@@ -106,6 +116,7 @@ hostname = {}
             quote(self.host()),
             self.detected_setting(),
             quote(&self.listening(self.flags.agent_port())),
+            if self.has_ipv6_visitors() { "proxy = \"::\"\n" } else { "" },
             self.ingress_setting("ingress-http", 80),
             self.ingress_setting("ingress-https", 443),
             self.flags
@@ -138,7 +149,7 @@ hostname = {}
 
     /// Is a comment if another program has the port, since the proxy would take it when that program restarts.
     fn ingress_setting(&self, key: &str, port: u16) -> String {
-        let setting = format!("{key} = {}\n", quote(&self.listening(port)));
+        let setting = format!("{key} = {}\n", quote(&self.public(port)));
         let Some(owner) = process_on_port(port).filter(|_| !self.flags.no_agent) else { return setting };
         print_note(&format!(
             "port {port} is in use by {owner}; to serve host names here, free it and set {key} in the settings"
@@ -169,7 +180,7 @@ http = {}
             quote(&masters.join(",")),
             quote(&self.listening(cluster_port)),
             quote(&self.advertised(cluster_port)),
-            quote(&self.listening(https_port)),
+            quote(&self.public(https_port)),
             quote(&self.advertised(https_port)),
             quote(&self.plain_http()),
             self.detected_setting(),

@@ -12,6 +12,9 @@ pub struct EndpointList {
     pub proxy_host: Option<String>,
     pub services: Vec<Service>,
     pub conflicts: Vec<PortConflict>,
+    /// TCP ports that platformd or sshd needs on a machine with a proxy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reserved_ports: Vec<u16>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,6 +27,9 @@ pub struct Service {
     pub port_name: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
+    /// `tcp` and `udp`, for a public port of a project, or one whose number a definition has chosen.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<String>,
     pub endpoints: Vec<Endpoint>,
     /// `None` where it is unknown: only the leader has the proxies' reports.
     pub not_listening: Option<Vec<ClosedPort>>,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::agent_conditions::CONDITION_CHARS_MAX;
 use super::agent_limits::NAME_BYTES_MAX;
 use super::image_volume::{IMAGE_VOLUMES_MAX, ImageVolume};
+use super::machine_ports::MachinePorts;
 use super::{Setting, condition_message};
 
 /// More than any release has.
@@ -22,6 +23,9 @@ pub struct MachineReport {
     /// Only agents report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_restic: bool,
+    /// Only agents with a proxy report them, from [`super::Level::V0_4`] on.
+    #[serde(skip_serializing_if = "MachinePorts::is_empty")]
+    pub ports: MachinePorts,
     /// Only agents report them, from [`super::Level::V0_4`] on.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_volumes: Vec<ImageVolume>,
@@ -49,6 +53,7 @@ impl MachineReport {
         };
         self.name.len() <= NAME_BYTES_MAX
             && self.problems.len() <= PROBLEMS_MAX
+            && self.ports.is_within_limits()
             && self.problems.iter().all(is_valid)
             && self.image_volumes.len() <= IMAGE_VOLUMES_MAX
             && self.image_volumes.iter().all(ImageVolume::is_within_limits)

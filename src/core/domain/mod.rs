@@ -37,6 +37,7 @@ pub mod level;
 pub mod like;
 mod log_sink;
 mod machine;
+pub mod machine_ports;
 pub mod offer;
 pub mod owner;
 mod password_file;

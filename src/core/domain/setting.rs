@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::stored_image::parse_store_size;
-use super::{LogSinkUrl, fingerprint, parse_duration};
+use super::{HostRoute, Level, LogSinkUrl, fingerprint, parse_duration};
 
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 pub const BACKUP_EVERY: Duration = Duration::from_secs(3_600);
@@ -22,7 +22,7 @@ pub const SETTING_BYTES_MAX: usize = 64 << 10;
 const LINE_BYTES_MAX: usize = 4 << 10;
 const NETWORKS_MAX: usize = 256;
 
-/// Each has the name of a flag, except for `image-store-size` and `trusted-networks`.
+/// Each has the name of a flag, except for `image-store-size`, `reserved-hosts` and `trusted-networks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
     AcmeEmail,
@@ -36,10 +36,12 @@ pub enum Setting {
     ImageStoreSize,
     LogSink,
     TrustedNetworks,
+    TrustedProxies,
+    ReservedHosts,
 }
 
 impl Setting {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::AcmeEmail,
         Self::AcmeDirectory,
         Self::AcmeCaFile,
@@ -50,6 +52,8 @@ impl Setting {
         Self::ImageStoreSize,
         Self::LogSink,
         Self::TrustedNetworks,
+        Self::TrustedProxies,
+        Self::ReservedHosts,
     ];
 
     /// The name with the dashes of a flag.
@@ -65,6 +69,8 @@ impl Setting {
             Self::ImageStoreSize => "--image-store-size",
             Self::LogSink => "--log-sink",
             Self::TrustedNetworks => "--trusted-networks",
+            Self::TrustedProxies => "--trusted-proxies",
+            Self::ReservedHosts => "--reserved-hosts",
         }
     }
 
@@ -94,7 +100,13 @@ impl Setting {
             Self::BackupKeep => "48",
             Self::ImageStoreSize => "10G",
             Self::TrustedNetworks => "all ports are open",
+            Self::TrustedProxies | Self::ReservedHosts => "none",
         }
+    }
+
+    /// Masters of a lower level would ignore it.
+    pub fn level(self) -> Level {
+        if matches!(self, Self::TrustedProxies | Self::ReservedHosts) { Level::V0_4 } else { Level::V0_3 }
     }
 
     /// The setting without which this one has no effect.
@@ -156,8 +168,15 @@ impl Setting {
                 require(parse_store_size(value).is_some(), "expected a size, such as 20G")
             }
             Self::LogSink => LogSinkUrl::parse(value).map(drop).map_err(str::to_owned),
-            Self::TrustedNetworks if value == "none" => Ok(()),
-            Self::TrustedNetworks => require(
+            Self::TrustedNetworks | Self::TrustedProxies | Self::ReservedHosts if value == "none" => Ok(()),
+            Self::ReservedHosts => value.split(',').map(str::trim).try_for_each(|name| {
+                let route = HostRoute::parse(name).map_err(|error| format!("{name:?} {error}"))?;
+                require(
+                    route.path.is_empty(),
+                    "expected names without a path, such as example.com,*.example.com",
+                )
+            }),
+            Self::TrustedNetworks | Self::TrustedProxies => require(
                 !parse_networks(value)?.is_empty(),
                 "expected 'none', or a list such as 10.0.0.0/24,10.0.1.7",
             ),

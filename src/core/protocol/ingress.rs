@@ -91,6 +91,19 @@ pub struct IngressChanges {
     pub challenges: Option<Vec<AcmeChallenge>>,
     #[serde(skip_serializing_if = "super::ProjectChanges::is_empty")]
     pub projects: super::ProjectChanges,
+    /// From level 7 on. `None` if it is unchanged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load_balancing: Option<LoadBalancing>,
+}
+
+/// How one proxy treats the load balancers in front of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadBalancing {
+    /// The setting of the cluster: networks, separated by commas.
+    pub trusted_proxies: String,
+    /// Whether they should send visitors to other machines.
+    pub is_draining: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -44,7 +44,8 @@ pub use datacenters::{CatalogExport, DatacenterChanges};
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use images::{ImageRequest, ImageResponse};
 pub use ingress::{
-    AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport, SharedPort,
+    AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport, LoadBalancing,
+    SharedPort,
 };
 pub use measurements::{
     MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,

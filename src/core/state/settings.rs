@@ -1,6 +1,6 @@
 //! The settings of the cluster, and its logins to registries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -75,6 +75,21 @@ impl ClusterState {
 
     pub fn trusted_networks(&self) -> Vec<IpNet> {
         self.setting(Setting::TrustedNetworks).and_then(|list| parse_networks(list).ok()).unwrap_or_default()
+    }
+
+    /// The ports that the proxy of at least one machine leaves to platformd or sshd.
+    pub fn reserved_ports(&self) -> BTreeSet<u16> {
+        let machines = self.agents.values().filter_map(|row| row.machine.as_ref());
+        machines.flat_map(|machine| &machine.ports.reserved).map(|(port, _)| *port).collect()
+    }
+
+    /// Whether a route for `host`, which may be a wildcard, could get requests for a name in `reserved-hosts`.
+    pub fn is_reserved_host(&self, host: &str) -> bool {
+        let plain = |name: &str| name.trim().trim_end_matches('.').to_ascii_lowercase();
+        let covers =
+            |wide: &str, name: &str| wide.strip_prefix('*').map_or(wide == name, |end| name.ends_with(end));
+        let (list, host) = (self.setting(Setting::ReservedHosts).filter(|list| *list != "none"), plain(host));
+        list.is_some_and(|list| list.split(',').map(plain).any(|it| covers(&it, &host) || covers(&host, &it)))
     }
 
     /// Whether the service port at `index` refuses other machines, by its label or as an assigned one.

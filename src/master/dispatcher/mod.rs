@@ -13,6 +13,7 @@ mod frameworks;
 mod handover;
 mod images;
 mod launch;
+mod load_balancers;
 mod measurements;
 mod passwords;
 mod pod;

@@ -13,17 +13,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::certificates::{SentCertificates, ServedCertificates};
 use super::handover::Handover;
+use super::load_balancers::LoadBalancers;
 use super::passwords::{self, PasswordFiles, ServedPasswords};
 use super::projects::ServedProjects;
 use super::{MasterAddresses, Proxies};
 use crate::keyring::Keyring;
 use platformd_base::store::{Leadership, StateStore, View};
-use platformd_core::domain::{AppId, Level, Setting};
+use platformd_core::domain::{AgentId, AppId, Level, Setting};
 use platformd_core::endpoints::{AppHosts, RouteChanges, RoutingTable, cluster_hosts};
-use platformd_core::protocol::{Fence, Routes, ServiceRoutes};
+use platformd_core::protocol::{Fence, LoadBalancing, Routes, ServiceRoutes};
 
 /// Changes of the state within this time are sent together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often the reports of proxies are read again while an agent drains.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps messages far below the maximum frame size: an endpoint or a host name takes about [`ENDPOINT_BYTES`].
 const ENDPOINTS_PER_MESSAGE_MAX: usize = 50_000;
@@ -41,6 +45,7 @@ pub(super) struct PublishedRoutes {
     certificates: ServedCertificates,
     projects: ServedProjects,
     passwords: PasswordFiles,
+    load_balancers: Arc<LoadBalancers>,
     pub(super) handover: Handover,
 }
 
@@ -108,10 +113,12 @@ pub(super) async fn publish(
         let is_changed =
             is_changed | hosts.update(&view, has_private_ports, &masters) | certificates.update(&current);
         previous = current;
+        let load_balancers = Arc::new(LoadBalancers::of(&view, &proxies));
         published.send_if_modified(|published| {
             // The first agent that returns after all were lost must not get the empty table.
             let term = if view.has_proxies() { term.unwrap_or(published.term) } else { 0 };
-            let must_notify = is_changed || term != published.term;
+            let must_notify =
+                is_changed || term != published.term || load_balancers != published.load_balancers;
             let (table, handover) = (table.clone(), handover.clone());
             *published = PublishedRoutes {
                 term,
@@ -121,12 +128,14 @@ pub(super) async fn publish(
                 certificates: certificates.clone(),
                 projects: projects.clone(),
                 passwords: Arc::clone(&passwords.files),
+                load_balancers,
                 handover,
             };
             must_notify
         });
         let change = wait_for_change(&mut applied, &mut leadership, &shutdown);
-        let is_running = match handover.deadline() {
+        let drain_check = (!view.drains.is_empty()).then(|| Instant::now() + DRAIN_CHECK_INTERVAL);
+        let is_running = match handover.deadline().into_iter().chain(drain_check).min() {
             Some(deadline) => timeout_at(deadline, change).await.unwrap_or(true),
             None => change.await,
         };
@@ -166,6 +175,7 @@ pub(super) struct SentRoutes {
     /// With whether assigned ports are guarded.
     cluster_hosts: Option<(Arc<Vec<String>>, bool)>,
     projects: Option<ServedProjects>,
+    load_balancing: Option<LoadBalancing>,
     passwords: PasswordFiles,
     pub(super) certificates: SentCertificates,
 }
@@ -185,13 +195,14 @@ impl SentRoutes {
             level,
             cluster_hosts: None,
             projects: None,
+            load_balancing: None,
             passwords: Arc::default(),
             certificates: SentCertificates::new(keyring),
         }
     }
 
     /// The next messages for the proxy. They carry the session's `fence`, with the index of the table.
-    pub(super) fn next_messages(&mut self, fence: &Fence) -> Vec<Routes> {
+    pub(super) fn next_messages(&mut self, fence: &Fence, agent: &AgentId) -> Vec<Routes> {
         let published = self.published.borrow().clone();
         if published.term != fence.term || published.handover.is_braked() {
             return Vec::new(); // The sessions are notified when the table of this term is ready.
@@ -245,6 +256,11 @@ impl SentRoutes {
                 first.ingress.projects.remove_direct_routes();
             }
             self.projects = Some(published.projects);
+        }
+        if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_4) {
+            let current = published.load_balancers.for_agent(agent);
+            let sent = self.load_balancing.replace(current.clone());
+            first.ingress.load_balancing = Some(current).filter(|it| sent.as_ref() != Some(it));
         }
         let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;
         let current = (Arc::clone(&hosts), trusted.is_some());

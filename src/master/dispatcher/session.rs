@@ -448,8 +448,11 @@ impl Session {
             return Ok(());
         }
         let fence = self.fence(&self.store.snapshot())?;
-        for routes in
-            self.sent_routes.iter_mut().flat_map(|sent| sent.next_messages(&fence)).collect::<Vec<_>>()
+        for routes in self
+            .sent_routes
+            .iter_mut()
+            .flat_map(|sent| sent.next_messages(&fence, &self.agent))
+            .collect::<Vec<_>>()
         {
             self.send(&FromMaster::Routes(routes)).await?;
         }

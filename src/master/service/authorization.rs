@@ -319,6 +319,9 @@ impl<'a> DefinitionCheck<'a> {
         let own: BTreeSet<String> = own.map(|host| host.route.to_string()).collect();
         let mut added = spec.port_hosts();
         added.retain(|host| !own.contains(&host.route.to_string()));
+        if let Some(host) = added.iter().find(|host| self.state.is_reserved_host(&host.route.host)) {
+            return Some(reserved_host(&host.route.host));
+        }
         let is_foreign = |app: &&AppId| !scope.covers_app(app);
         let taken =
             added.iter().find(|host| self.state.apps_sharing_host(&host.route).iter().any(is_foreign))?;
@@ -346,6 +349,7 @@ impl<'a> DefinitionCheck<'a> {
             }
             PublicName::Service(text) => ("/labels", "service name", text),
             PublicName::ReversedPath(text) => ("/id", "DNS name", text),
+            PublicName::Host(text) if self.state.is_reserved_host(text) => return Some(reserved_host(text)),
             PublicName::Host(text) => ("/labels", "host name", text),
             PublicName::TraefikObject(text) => ("/labels", "name in Traefik", text),
             PublicName::OpenRule(tag) => {
@@ -366,6 +370,13 @@ impl<'a> DefinitionCheck<'a> {
         (foreign.contains(name) || routed.any(|app| !scope.covers_app(app)))
             .then(|| Violation::new(path, message()))
     }
+}
+
+fn reserved_host(host: &str) -> Violation {
+    Violation::new(
+        "/labels",
+        format!("the host name '{host}' overlaps with the setting reserved-hosts; choose another"),
+    )
 }
 
 /// Checks what `new` adds to `old`.

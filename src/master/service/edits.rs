@@ -220,6 +220,9 @@ pub(super) fn plan(
                 keys_index: 0,
             });
         }
+        planned
+            .warnings
+            .extend(service_ports::port_warnings(state, &spec).into_iter().map(|it| (app.clone(), it)));
         let assigned = service_ports::assign(state, &mut spec, &mut free_ports)?;
         service_ports::record_origins(state, &earlier, &assigned, &mut spec);
         planned.assigned_ports.extend(assigned);

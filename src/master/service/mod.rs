@@ -85,6 +85,7 @@ pub use project_info::{project_info, release_info};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery};
 pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
+pub use service_ports::port_warnings;
 pub use tasks::KillMode;
 pub use tokens::token_digest;
 pub use volume_backups::{find_volumes, plan_requested_move, volume_owner};

@@ -1,7 +1,9 @@
-//! Assigns service ports where a definition has port 0.
+//! Assigns service ports where a definition has port 0, and warns about those that machines cannot open.
 
+use super::status::summarize_hostnames;
 use super::{SERVICE_PORTS, ServiceError};
 use platformd_core::domain::{AppId, Level, PortOrigin, PortRanges, RunSpec};
+use platformd_core::protocol::SharedPort;
 use platformd_core::state::ClusterState;
 
 /// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.
@@ -23,7 +25,11 @@ impl FreePorts {
 
     fn take(&mut self, state: &ClusterState) -> Option<u16> {
         let next = self.last_taken.checked_add(1)?;
-        let unused = || PortRanges::new([self.range]).minus(state.used_service_ports());
+        let unused = || {
+            PortRanges::new([self.range])
+                .minus(state.used_service_ports())
+                .minus(&PortRanges::of(state.reserved_ports()))
+        };
         let free = self.free.get_or_insert_with(|| unused().minus(&self.requested));
         let range = free.ranges().iter().find(|(_, last)| *last >= next)?;
         self.last_taken = range.0.max(next);
@@ -57,6 +63,30 @@ pub(super) fn assign(
         *unset = port;
     }
     Ok(new)
+}
+
+/// Warnings about the service ports that `spec` adds to the cluster.
+pub fn port_warnings(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
+    let is_shared = |port: u16| spec.is_on_project_network() && SharedPort::of(port, false).is_some();
+    let is_new = |port: &u16| *port != 0 && !is_shared(*port) && !state.used_service_ports().contains(*port);
+    let machines = || state.agents.iter().filter_map(|(id, row)| Some((id, &row.machine.as_ref()?.ports)));
+    let warning = |port: u16| {
+        let owners =
+            machines().filter_map(|(id, it)| Some((id, it.reserved.iter().find(|it| it.0 == port)?.1)));
+        let (agents, owners): (Vec<_>, Vec<_>) = owners.unzip();
+        if let Some((hosts, owner)) = summarize_hostnames(state, agents.into_iter()).zip(owners.first()) {
+            return Some(format!(
+                "TCP port {port} stays closed on {hosts}, where {owner} needs it; choose another"
+            ));
+        }
+        let holders = machines().filter(|(_, it)| it.held.contains(&port)).map(|(id, _)| id);
+        let hosts = summarize_hostnames(state, holders)?;
+        Some(format!(
+            "another program has TCP port {port} on {hosts}, and loses it to this app when it stops or restarts; \
+             choose another port if that program is to stay"
+        ))
+    };
+    spec.service_ports().into_iter().filter(is_new).filter_map(warning).collect()
 }
 
 /// Records who has chosen each port of `spec`. A port keeps the origin that it has in `earlier`, since clients send back

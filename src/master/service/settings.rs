@@ -28,8 +28,11 @@ impl ClusterService {
             Setting::LogSink => (LogSinkUrl::redact(value), Some(value)),
             _ => (value.to_owned(), None),
         };
-        self.set_row(caller, &self.state_with_settings().await?, setting.name().to_owned(), text, secret)
-            .await
+        let state = self.state_with_settings().await?;
+        if state.level() < setting.level() {
+            return Err(ServiceError::NeedsLevel(setting.level()));
+        }
+        self.set_row(caller, &state, setting.name().to_owned(), text, secret).await
     }
 
     /// Does nothing if the setting has no value.

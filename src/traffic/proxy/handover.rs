@@ -27,8 +27,8 @@ use super::private::HostAddresses;
 use platformd_base::env;
 use platformd_base::transport::Connection;
 use platformd_core::protocol::{
-    AcmeChallenge, Fence, HostCertificate, IngressChanges, IngressReport, ProjectChanges, ProxyReport,
-    Routes, RoutesApplied, ServiceRoutes, TrafficMode,
+    AcmeChallenge, Fence, HostCertificate, IngressChanges, IngressReport, LoadBalancing, ProjectChanges,
+    ProxyReport, Routes, RoutesApplied, ServiceRoutes, TrafficMode,
 };
 
 /// Timeout for each step of a handover.
@@ -68,6 +68,8 @@ pub struct ProxyState {
     pub cluster_hosts: HostAddresses,
     #[serde(default)]
     pub projects: ProjectChanges,
+    #[serde(default)]
+    pub load_balancing: LoadBalancing,
     /// Number of the messages with certificates that follow.
     #[serde(default)]
     pub certificate_messages: usize,
@@ -84,6 +86,7 @@ impl ProxyState {
             challenges: Vec::new(),
             cluster_hosts: HostAddresses::new(),
             projects: ProjectChanges::default(),
+            load_balancing: LoadBalancing::default(),
             certificate_messages: 0,
         }
     }

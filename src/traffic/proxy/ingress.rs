@@ -26,8 +26,7 @@ const HTTP_PORT: u16 = 80;
 /// For the checks of load balancers, under any host name.
 const READY_PATH: &str = "/.well-known/platformd/ready";
 /// Explains a loop of redirects.
-const HTTPS_NOTE: &str =
-    "use HTTPS; if a load balancer has ended it, name that in the agents' --trusted-proxies\n";
+const HTTPS_NOTE: &str = "use HTTPS; if a load balancer has ended it, name that in the setting trusted-proxies, or in the agents' --trusted-proxies\n";
 
 pub struct Ingress {
     pub router: Arc<Router>,
@@ -143,7 +142,11 @@ impl Ingress {
     }
 
     fn is_trusted(&self, address: IpAddr) -> bool {
-        self.trusted_proxies.iter().any(|network| network.contains(&address))
+        let is_in = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&address));
+        match self.trusted_proxies.as_slice() {
+            [] => is_in(&self.router.read().trusted_proxies),
+            of_flag => is_in(of_flag),
+        }
     }
 }
 
@@ -169,6 +172,9 @@ impl IngressConnection {
         let (names, path) = (self.ingress.router.read(), request.uri().path());
         if let Some(key_authorization) = names.key_authorization(path) {
             return Err(Reply::Text(key_authorization.to_owned()));
+        }
+        if path == READY_PATH && names.load_balancing.is_draining {
+            return Err(Reply::error(StatusCode::SERVICE_UNAVAILABLE, "this machine is draining"));
         }
         if path == READY_PATH && names.has_table {
             return Err(Reply::Text("ready\n".to_owned()));

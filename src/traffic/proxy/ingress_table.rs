@@ -14,6 +14,7 @@ use super::listener::{Frontend, Listeners, bind_error};
 use super::router::Router;
 use super::workers::Workers;
 use platformd_base::env;
+use platformd_core::domain::parse_networks;
 use platformd_core::protocol::{HostCertificate, IngressChanges, IngressReport};
 
 /// Port 0 stands for a free port.
@@ -86,6 +87,11 @@ impl IngressTable {
         }
         if let Some(ids) = changes.certificate_ids {
             self.certificates.retain(&ids, router);
+        }
+        if let Some(load_balancing) = changes.load_balancing {
+            let mut names = router.write();
+            names.trusted_proxies = parse_networks(&load_balancing.trusted_proxies).unwrap_or_default();
+            names.load_balancing = load_balancing;
         }
         if let Some(challenges) = changes.challenges {
             router.write().set_challenges(challenges);

@@ -6,11 +6,13 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use ipnet::IpNet;
+
 use super::certificates::Certificate;
 use super::path_spellings::may_be_below;
 use super::service::Service;
 use platformd_base::transport::ServerCertificate;
-use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, SharedPort, TrafficMode};
+use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, LoadBalancing, SharedPort, TrafficMode};
 
 /// Source: RFC 8555, section 8.3.
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -23,6 +25,9 @@ pub struct Router(RwLock<Names>);
 pub struct Names {
     /// Until the first table, an unknown name may well belong to an app.
     pub has_table: bool,
+    pub load_balancing: LoadBalancing,
+    /// Those of `load_balancing`.
+    pub trusted_proxies: Vec<IpNet>,
     /// Longest path first.
     routes: HashMap<String, Vec<PathRoute>>,
     /// The apps for requests and connections that no route matches.

@@ -19,8 +19,8 @@ use super::workers::{Shared, Workers};
 use platformd_base::env;
 use platformd_core::domain::TaskId;
 use platformd_core::protocol::{
-    ClosedPort, ContainerNetwork, DurationHistogram, Exposure, Fence, ProjectChanges, Routes, RoutesApplied,
-    ServiceRoutes, ServiceTraffic, Traffic, TrafficMode,
+    ClosedPort, ContainerNetwork, DurationHistogram, Exposure, Fence, IngressChanges, ProjectChanges, Routes,
+    RoutesApplied, ServiceRoutes, ServiceTraffic, Traffic, TrafficMode,
 };
 
 /// Maximum searches per pass for the process that occupies a port. A search takes up to 50 ms.
@@ -364,8 +364,8 @@ impl RoutingTable {
         self.workers.reserved = self.ingress.addresses();
         self.ingress.router().write().set_challenges(state.challenges);
         let (fence, services) = (state.fence, state.services);
-        self.apply(Routes { fence, full: true, services, removed: Vec::new(), ingress: Default::default() })
-            .await;
+        let ingress = IngressChanges { load_balancing: Some(state.load_balancing), ..Default::default() };
+        self.apply(Routes { fence, full: true, services, removed: Vec::new(), ingress }).await;
         // Last, since clients are waiting on these sockets.
         self.open_ingress();
         self.workers.inherit(Vec::new());
@@ -375,7 +375,9 @@ impl RoutingTable {
     pub fn inheritance(&mut self) -> Option<Inheritance<SharedSocket>> {
         let sockets = self.listeners().flat_map(|listeners| listeners.sockets.clone()).collect();
         let services = self.ports.values().map(|port| port.routes.clone()).collect();
+        let load_balancing = self.ingress.router().read().load_balancing.clone();
         let state = ProxyState {
+            load_balancing,
             listeners: self.ingress.report(),
             challenges: self.ingress.router().read().challenges(),
             cluster_hosts: self.shared().private_clients.hosts(),

@@ -182,3 +182,18 @@ fn waits_until_another_master_has_each_stored_image() {
     assert!(leaving.wait().success());
     assert!(images(&second).join(&layer).exists());
 }
+
+#[test]
+fn names_a_way_out_of_what_an_earlier_cluster_or_a_failed_join_has_left() {
+    let ((first, _master, token), machine) = (Machine::first(), Machine::new());
+    machine.set_up(&["init", "--no-agent"]).expect_success();
+    leave(&machine, &first, &["--local"]).expect_success();
+    machine.set_up(&["join", &token]).expect_error(3, "master is left from another installation");
+
+    let (used, machine) = (first.create_token(&["master"]), Machine::new());
+    Machine::new().set_up(&["join", &used, "--master"]).expect_success();
+    machine.set_up(&["join", &used, "--master"]).expect_error(1, "one master only");
+    leave(&machine, &first, &[]).expect_error(1, "has not finished");
+    leave(&machine, &first, &["--local"]).expect_success();
+    assert_eq!(files_of_platformd(&machine), [""; 0]);
+}

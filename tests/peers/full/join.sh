@@ -1,5 +1,6 @@
 #!/bin/bash
-# `init`, two `join --master` and two `join` on five machines, with default paths and ports.
+# `init`, two `join --master` and two `join` on five machines, with default paths and ports. Then `join` and `leave` on
+# machines that were removed or stopped.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
@@ -58,6 +59,35 @@ expect "repeated commands restart nothing" "$before" services
 on 1 env "XDG_CONFIG_HOME=$dir/ann/.config" platformd doctor | tee "$dir/doctor.out" || true
 expect "doctor finds three masters" 1 grep -c '^ok  *masters  *3 vote' "$dir/doctor.out"
 expect "and no problem" "" matching ^PROBLEM "$dir/doctor.out"
+
+# Each command ends before the two minutes for which it would wait for a service.
+soon() { on "$1" timeout 100 env "XDG_CONFIG_HOME=$dir/ann/.config" SUDO_UID=1000 SUDO_GID=1000 platformd "${@:2}"; }
+new_token() { ann token create --join "$@" 2>/dev/null; }
+for state in running stopped; do
+    [ "$state" = running ] || on 3 systemctl stop platformd-master.service
+    ann members remove 198.51.100.3:5050 >/dev/null
+    expect_failure "a removed master that is $state is no agent's machine" '*was removed*' soon 3 join "$token"
+    expect_match "it joins again" '*had been removed*The master runs*' soon 3 join "$(new_token master)" --master
+    wait_for 30 "three masters vote again" has_count 3 members '"isVoter": true'
+done
+ann delete nap >/dev/null
+ann members remove 198.51.100.3:5050 >/dev/null
+expect_match "a removed master leaves" '*Left the cluster*Earlier states*' soon 3 leave
+expect_failure "but only once" '*not set up*' soon 3 leave
+expect_match "and joins afterwards" '*The master runs*' soon 3 join "$(new_token master)" --master
+wait_for 30 "three masters vote again" has_count 3 members '"isVoter": true'
+
+on 4 systemctl stop platformd-agent.service
+ann agents remove --force m4 >/dev/null
+expect_failure "a removed agent cannot leave" '*leave --local*' soon 4 leave
+expect_match "but it can join" '*The agent runs*' soon 4 join "$token"
+ann deploy - <<<'{"id": "/nap", "cmd": "exec sleep 600", "instances": 5, "cpus": 0.1, "mem": 16}' >/dev/null
+on 4 systemctl stop platformd-agent.service
+echo 'docker-config = "/missing"' >>"$dir/machine-4/etc/platformd.toml"
+expect_failure "join does not wait for an agent that cannot start" '*ends right after its start*' soon 4 join "$token"
+expect_match "that agent leaves, and says what it waits for" '*is not connected*Left the cluster*' soon 4 leave
+expect_match "and joins afterwards" '*The agent runs*' soon 4 join "$token"
+ann wait nap --timeout 2m >/dev/null
 
 on 1 kill -9 "$(cat "$dir/machine-1/run/platformd-master.service.pid")"
 api=(--url https://198.51.100.2:8443 --ca-file "$dir/ca.pem" --http-credentials "$dir/machine-1/etc/platformd/credentials")

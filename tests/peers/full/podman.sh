@@ -24,7 +24,8 @@ if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
     [ -n "${PODMAN_TESTS:-}" ] ||
         PODMAN_TESTS=$(cargo test --locked -q --workspace --features testkit --test it --no-run --message-format json |
             sed -n 's|.*"executable":"\([^"]*/deps/it-[^"]*\)".*|\1|p')
-    export PODMAN_TESTS
+    PLATFORMD_TEST_BINARY=$(binary_under_test)
+    export PODMAN_TESTS PLATFORMD_TEST_BINARY
     unshare --net --pid --mount-proc --kill-child tests/peers/full/podman.sh "$@"
     exit
 fi
@@ -69,6 +70,23 @@ pids+=($!)
 chmod 711 "$dir"
 wait_for 60 "Podman answers" docker version
 chmod g+rw "$dir/podman.sock"
+
+printf '%s\n' '[agent]' "data-dir = '$dir/agent'" >"$dir/platformd.toml"
+start_master
+start_agent --runtime=docker --proxy=127.0.0.1 --dns=
+wait_for_agents 1
+no_projects='*Compose projects do not run on Podman*'
+expect_match "the agent says that it runs no projects" "$no_projects" cat "$dir/agent.log"
+expect_failure "so does doctor" "$no_projects" "$binary" --config "$dir/platformd.toml" doctor
+echo 'services: {web: {image: web.invalid/web}}' >"$dir/compose.yaml"
+"$binary" deploy "$dir/compose.yaml" --name shop --detach >/dev/null
+is_explained() { "$binary" explain shop/web | grep 'not run on Podman'; }
+wait_for 30 "explain says why a project waits" is_explained
+kill "${pid_of[agent]}" "${pid_of[master]}"
+wait "${pid_of[agent]}" "${pid_of[master]}"
+# The proxy ends without its socket.
+rm -f "$dir/agent/proxy.sock"
+unset PLATFORMD_URL
 
 [ $# != 0 ] || set -- drivers::docker drivers::pod cluster::check_targets cluster::container_
 CI=true "$PODMAN_TESTS" --quiet "$@" || { tail -n 20 "$dir/podman.log" >&2; exit 1; }

@@ -122,7 +122,8 @@ impl Session {
     }
 
     async fn on_machine_report(&mut self, report: MachineReport) -> Result<(), ClosedBy> {
-        let level = if report.image_volumes.is_empty() && !report.is_low_on_memory {
+        let level = if report.image_volumes.is_empty() && report.ports.is_empty() && !report.is_low_on_memory
+        {
             Level::V0_3
         } else {
             Level::V0_4

@@ -46,7 +46,7 @@ fn agent_failures(state: &ClusterState, row: &AgentRow) -> Vec<String> {
     let is_local =
         info.hostname == "localhost" || info.hostname.parse().is_ok_and(|it: IpAddr| it.is_loopback());
     if info.level < Level::V0_3 {
-        let of_agents = [Setting::LogSink, Setting::TrustedNetworks].into_iter();
+        let of_agents = [Setting::LogSink, Setting::TrustedNetworks, Setting::TrustedProxies].into_iter();
         let ignored = of_agents.filter(|setting| state.setting(*setting).is_some()).map(Setting::name);
         let ignored: Vec<&str> =
             ignored.chain(state.registry_logins().next().map(|_| "registry logins")).collect();
@@ -59,7 +59,10 @@ fn agent_failures(state: &ClusterState, row: &AgentRow) -> Vec<String> {
         let reason = "the ports of its tasks are open to all; remove proxy = \"off\" from its settings";
         failure(Setting::TrustedNetworks.name(), reason)
     });
-    reported.chain(no_proxy).collect()
+    let too_old =
+        (info.level < Level::V0_4 && info.has_proxy && state.setting(Setting::TrustedProxies).is_some())
+            .then(|| "is of an earlier release, and ignores trusted-proxies; upgrade it".to_owned());
+    reported.chain(no_proxy).chain(too_old).collect()
 }
 
 fn master_problems(state: &ClusterState, masters: &[KnownMaster]) -> Vec<Problem> {

@@ -57,3 +57,32 @@ async fn deployer_sets_several_paths_of_marathon_lb() {
     shop.post("/v2/apps", with_paths("/a -f /etc/passwd")).await.expect_status(403);
     shop.post("/v2/apps", with_paths("/a /b")).await.expect_status(201);
 }
+
+#[tokio::test]
+async fn keeps_token_from_reserved_hosts() {
+    let admin = Client::admin();
+    let reserve = async |list: &str| admin.put("/v1/settings/reserved-hosts", json!({"value": list})).await;
+    admin.api.record(Command::RaiseLevel { level: Level::V0_3 });
+    assert!(reserve("bank.example.com").await.text.contains("level 7"));
+    admin.api.record(Command::RaiseLevel { level: Level::V0_4 });
+    let shop = admin.shop_deployer().await;
+    shop.post("/v2/apps", with_host("/shop/old", "old.example.org")).await.expect_status(201);
+    for invalid in ["", "a.example/path", "https://a.example", "a.example b.example"] {
+        reserve(invalid).await.expect_status(422);
+    }
+    reserve("Bank.example.com., *.example.org").await.expect_status(200);
+    for labels in [
+        json!({"PLATFORMD_0_HOST": "bank.example.com/login"}),
+        json!({"PLATFORMD_0_HOST": "*.example.com"}),
+        json!({"PLATFORMD_0_HOST": "a.b.example.org"}),
+        json!({"HAPROXY_0_VHOST": "BANK.example.com"}),
+        json!({"traefik.http.routers.x.rule=Host(`bank.example.com`)": "tag"}),
+    ] {
+        let refused =
+            shop.post("/v2/apps", with(container("/shop/web"), "/labels", labels)).await.expect_status(403);
+        assert!(refused.text.contains("reserved-hosts"), "{}", refused.text);
+    }
+    shop.post("/v2/apps", with_host("/shop/web", "mybank.example.com")).await.expect_status(201);
+    shop.put("/v2/apps/shop/old?force=true", json!({"mem": 64})).await.expect_status(200);
+    admin.post("/v2/apps", with_host("/bank", "bank.example.com")).await.expect_status(201);
+}
