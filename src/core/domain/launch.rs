@@ -277,6 +277,9 @@ pub struct LaunchContainer {
     /// See [`super::RunSpec::has_console`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_console: bool,
+    /// Leaves the CPU weight to the engine. An agent that ignores this derives it from `cpus`, as it always has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_weight: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

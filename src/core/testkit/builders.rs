@@ -334,6 +334,7 @@ pub fn a_container(image: &str) -> LaunchContainer {
         pull_secret: None,
         project: None,
         has_console: false,
+        has_default_weight: false,
     }
 }
 

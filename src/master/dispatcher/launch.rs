@@ -191,11 +191,8 @@ pub(super) fn launch_container(
             None => LaunchProject { id: app.parent().to_owned(), names: spec.project_names(app) },
         }),
         has_console: spec.has_console,
+        has_default_weight: spec.is_compose_service() || spec.has_placeholder_cpus(),
     };
-    if spec.is_compose_service() || spec.has_placeholder_cpus() {
-        // 0 is the engine's default, which is not 1024 on cgroup v2. A later parameter wins.
-        launch.parameters.insert(0, ("cpu-shares".to_owned(), "0".to_owned()));
-    }
     images::pin(&mut launch, docker, pinned);
     Some(launch)
 }

@@ -411,9 +411,11 @@ async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
     for value in [json!({"kv": "mode"}), json!("slow")] {
         let container = json!({
             "name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": "serve"}},
-            "environment": {"MODE": value},
         });
-        shop.write("pod.json", &json!({"id": "/a", "containers": [container]}).to_string());
+        shop.write(
+            "pod.json",
+            &json!({"id": "/a", "environment": {"MODE": value}, "containers": [container]}).to_string(),
+        );
         shop.change("deploy pod.json", &[]).await;
     }
     shop.expect("kv delete mode", &["exit 0"]).await;

@@ -88,6 +88,7 @@ impl TestRuntime for Containers {
             pull_secret: None,
             project: None,
             has_console: false,
+            has_default_weight: false,
         });
         launch
     }

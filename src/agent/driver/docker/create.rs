@@ -110,7 +110,7 @@ fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &Dock
     HostConfig {
         dns: (!name_servers.is_empty()).then_some(name_servers),
         network_mode: Some(network.to_owned()),
-        cpu_shares: Some(signed(limits.cpu_shares)),
+        cpu_shares: (!container.has_default_weight).then(|| signed(limits.cpu_shares)),
         nano_cpus: limits.cpu_quota.map(|thousandths| signed(thousandths.saturating_mul(1_000_000))),
         memory: limits.memory_bytes.map(signed),
         pids_limit: Some(signed(limits.pids)),
