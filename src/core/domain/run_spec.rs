@@ -219,7 +219,7 @@ impl RunSpec {
             scaled.upgrade = self.upgrade;
         }
         // They concern only clients, so a database gains them without a restart.
-        for label in [HIDDEN_FIELDS_LABEL, REPLICAS_LABEL] {
+        for label in [HIDDEN_FIELDS_LABEL, REPLICAS_LABEL, Self::UDP_PORTS_LABEL] {
             scaled.labels.remove(label);
             scaled.labels.extend(self.labels.get(label).map(|value| (label.to_owned(), value.clone())));
         }

@@ -421,3 +421,14 @@ async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
     shop.expect("kv delete mode", &["exit 0"]).await;
     shop.expect("rollback a -d", &["mode", "exit 2"]).await;
 }
+
+#[tokio::test]
+async fn records_exposed_udp_ports_without_a_restart() {
+    let mut shop = Shop::at(Level::V0_3);
+    shop.add_services("  stats: {image: 'a:1', expose: [8125/udp], volumes: ['data:/data']}\n");
+    shop.release(1, "").await;
+    let before = (shop.started("stats"), shop.spec("stats").udp_ports().len());
+    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    shop.release(1, "").await;
+    assert_eq!((before, shop.spec("stats").udp_ports()), ((shop.started("stats"), 0), [8125].into()));
+}

@@ -9,9 +9,9 @@ use super::lifecycle::{self, CAPACITIES};
 use super::process::GRACE_SECONDS_MIN;
 use super::{Cluster, EXTENSION, Service};
 use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
-use platformd_core::domain::FAILURES_MIN;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::run_spec::lifecycle::REPLICAS_LABEL;
+use platformd_core::domain::{FAILURES_MIN, RunSpec};
 use platformd_wire::app::decode_app;
 
 const OPTIONS: [&str; 5] =
@@ -22,8 +22,10 @@ pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
     let is_gained = |field: &FieldChange| {
         let is_option =
             field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name));
-        let is_label =
-            matches!(field.path.strip_prefix("/labels/"), Some(HIDDEN_FIELDS_LABEL | REPLICAS_LABEL));
+        let is_label = matches!(
+            field.path.strip_prefix("/labels/"),
+            Some(HIDDEN_FIELDS_LABEL | REPLICAS_LABEL | RunSpec::UDP_PORTS_LABEL)
+        );
         // Capacities change without new instances only together with `lifecycle`.
         CAPACITIES.iter().any(|name| field.path.ends_with(name))
             || field.from.is_null() && (is_option || is_label || field.path == "/lifecycle")
