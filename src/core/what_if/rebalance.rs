@@ -255,7 +255,7 @@ fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Reloca
 }
 
 /// Whether instances of an app may be moved to balance load. False if the app runs on every agent, uses bin-packing or
-/// has preferences, or if another app prefers to run near it.
+/// has preferences, such as for the host of its project, or if another app prefers to run near it.
 fn can_move_for_load(simulation: &Simulation, app: &AppId) -> bool {
     let state = simulation.state();
     let Some(spec) = state.current(app).map(|app_version| &app_version.spec) else { return false };
@@ -267,6 +267,7 @@ fn can_move_for_load(simulation: &Simulation, app: &AppId) -> bool {
     !spec.is_on_every_agent()
         && spec.strategy(simulation.strategy()) == Strategy::Spread
         && !has_preferences
+        && !spec.prefers_project_host()
         && !others.any(|it| it.affinity.iter().any(|near| near.app == *app && near.weight > 0))
 }
 

@@ -3,6 +3,7 @@
 use platformd::domain::{AgentId, MachineReport, Network, Volume};
 use platformd::state::Command;
 use platformd::testkit::{AppBuilder, TestCluster, an_app};
+use platformd::what_if::{MoveLimits, Simulation, rebalance};
 
 use super::{by_agent, cluster};
 
@@ -59,6 +60,15 @@ fn creates_the_volume_where_the_project_runs() {
     deploy(&mut cluster, &[service("cache").cpus(2.0)]);
     deploy(&mut cluster, &[database()]);
     assert_eq!(host(&cluster, "cache"), host(&cluster, "db"));
+}
+
+#[test]
+fn does_not_part_a_project_to_balance_load() {
+    let mut cluster = cluster(3);
+    deploy(&mut cluster, &[service("a").cpus(3.0), service("b").cpus(3.0)]);
+    assert_eq!(host(&cluster, "a"), host(&cluster, "b"));
+    let simulation = Simulation::start(&cluster.state, Default::default(), cluster.now());
+    assert_eq!(rebalance(simulation, MoveLimits { total: 5, per_app: 5 }, &mut || true).moves, []);
 }
 
 #[test]
