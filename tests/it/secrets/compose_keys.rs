@@ -68,9 +68,9 @@ fn prints_no_secret_variable_and_stores_one_readably_only_after_a_warning() {
     cluster.wait_for("/v1/index", &format!("\"level\":{}", json!(platformd::domain::Level::LATEST)));
     let (mut cases, first_line) = (cases(), HEAD.lines().count() + 1);
     let deploy = |cases: &[String], password: &str, flag: &str| {
-        let mut file = HEAD.replace("@@", "${DB_PASSWORD}-0x");
+        let mut file = HEAD.replace("@@", "${DB_PASSWORD}x0x");
         for (line, case) in (first_line..).zip(cases) {
-            let keys = case.replace("@@", &format!("${{DB_PASSWORD}}-{line}x"));
+            let keys = case.replace("@@", &format!("${{DB_PASSWORD}}x{line}x"));
             file += &if keys.is_empty() {
                 "\n".to_owned()
             } else {
@@ -101,12 +101,12 @@ fn prints_no_secret_variable_and_stores_one_readably_only_after_a_warning() {
     let responses = ["/v2/apps", "/v2/groups", "/v2/deployments", "/v1/secrets", "/v1/projects/shop"];
     let responses = responses.map(|path| get(&cluster.api, path).unwrap().body).concat();
     let readable = (responses + &read_all(&cluster.dir.path().join("master"))).to_lowercase();
-    assert!(!readable.contains("hunter1-0x"));
+    assert!(!readable.contains("hunter1x0x"));
     for (line, case) in (first_line..).zip(&cases) {
         let is_warned = output
             .lines()
             .any(|it| it.contains(&format!(":{line}: ")) && it.contains("can read DB_PASSWORD"));
-        assert_eq!(readable.contains(&format!("hunter1-{line}x")), is_warned, "{case}: {output}");
+        assert_eq!(readable.contains(&format!("hunter1x{line}x")), is_warned, "{case}: {output}");
     }
     let accepted = cases.iter().filter(|case| !case.is_empty()).count();
     assert!(deploy(&cases, "hunter2", "--dry-run").1.contains("(hidden)"));

@@ -12,6 +12,7 @@ use crate::{ExitError, exit_code};
 use platformd_core::api_types::agents::AgentList;
 use platformd_core::api_types::endpoints::{EndpointList, Service};
 use platformd_core::domain::AppId;
+use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::protocol::SharedPort;
 
 /// Longest wait until each port leads to an instance.
@@ -64,7 +65,12 @@ pub(super) async fn describe(
                 Some(SharedPort::Http | SharedPort::Https)
             )
         });
-        if is_default_route || service.spec.as_ref().is_some_and(|spec| !spec.port_hosts().is_empty()) {
+        let hidden = service.spec.as_ref().and_then(|spec| spec.labels.get(HIDDEN_FIELDS_LABEL));
+        if hidden.is_some_and(|paths| paths.contains("/labels/PLATFORMD_")) {
+            lines
+                .push(format!("{0}: its routes contain a secret; 'platformd ps {0}' shows them", service.id));
+        } else if is_default_route || service.spec.as_ref().is_some_and(|spec| !spec.port_hosts().is_empty())
+        {
             lines.extend(host_lines(master, Some(&service.id)).await);
         }
     }

@@ -333,7 +333,9 @@ impl<'a> Draft<'a> {
         } else {
             let content =
                 definition.get("content").raw_text().map(|text| Tree::of_file(text.into_bytes(), 0o444));
-            content.ok_or_else(|| definition.error("has no value; add 'file', 'environment' or 'external'"))
+            content.ok_or_else(|| {
+                definition.named(item.key).error("has no value; add 'file', 'environment' or 'external'")
+            })
         };
         let tree = tree.ok()?;
         let is_executable = tree.0.values().any(|entry| entry.mode & 0o100 != 0);

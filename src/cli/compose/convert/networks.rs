@@ -18,7 +18,8 @@ pub(super) fn check_networks(root: Field, services: &[Field]) {
     let attachments = services.iter().flat_map(|service| service.get("networks").entries());
     let used: BTreeSet<&str> = attachments.map(|attachment| attachment.key).collect();
     let networks = root.get("networks");
-    if used.len() > 1 {
+    // The name of a network that is not defined may come from a secret variable.
+    if used.len() > 1 && !root.has_errors() {
         let names = Vec::from_iter(used.iter().copied()).join(", ");
         networks
             .named("networks")

@@ -35,6 +35,8 @@ pub(super) struct SecretVariables<'a> {
     used: BTreeMap<&'a Place, BTreeSet<(&'a str, &'a str)>>,
     /// A variable of `.env` may get such a text, and pass it on.
     texts: BTreeSet<&'a str>,
+    /// The `links` of all services, since an alias becomes a part of the linked one.
+    links: Vec<Field<'a>>,
 }
 
 impl<'a> SecretVariables<'a> {
@@ -56,6 +58,8 @@ impl<'a> SecretVariables<'a> {
                 }
             }
         }
+        let services = root.get("services").entries().into_iter();
+        secrets.links = services.map(|service| service.get("links")).filter(|links| links.is_set()).collect();
         secrets
     }
 
@@ -193,7 +197,8 @@ impl<'a> Draft<'a> {
 
     /// Call it when the definition is complete.
     pub(super) fn warn_about_exposed_secrets(&mut self, secrets: &SecretVariables<'a>) {
-        for key in self.service.entries().into_iter().filter(|key| !EXEMPT_KEYS.contains(&key.key)) {
+        let own = self.service.entries().into_iter().filter(|key| !EXEMPT_KEYS.contains(&key.key));
+        for key in own.chain(secrets.links.iter().copied()) {
             let mut found = BTreeMap::new();
             secrets.find(key, &mut found);
             for ((name, word), field) in found {
