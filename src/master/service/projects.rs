@@ -37,7 +37,14 @@ pub(super) fn repeat_steps(
         dependencies
             .filter(|it| it.spec.completion == Some(Completion::Required) && it.app.parent() == app.parent())
     });
-    let steps = steps.chain(migrations_to_retry(state, edits));
+    // The removal of a restart policy replaces no instance by itself.
+    let revived = targets.iter().filter_map(|(app, target)| {
+        let current = state.current(app).filter(|it| it.spec.restart_policy().is_some())?;
+        let (spec, _) = target.as_ref()?;
+        let must_run = spec.completion.is_none() && spec.restart_policy().is_none();
+        (must_run && state.app_instances(app).any(|row| row.is_finished)).then_some(current)
+    });
+    let steps = steps.chain(migrations_to_retry(state, edits)).chain(revived);
     let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
     for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
     {

@@ -41,7 +41,15 @@ impl DockerDriver {
         // Without root, the agent's files belong to the container's root.
         let is_root = ["", "0", "root"].contains(&user.split(':').next().unwrap_or_default());
         let secrets = sources(launch, |volume| volume.file_mode.is_some() && !is_root);
+        let copies = sources(launch, |volume| {
+            matches!(volume.source, VolumeSource::Archive(_) | VolumeSource::Image(_))
+        });
         let share_all = move || {
+            for (copy, owner) in
+                copies.iter().filter(|copy| is_private(copy)).filter_map(|copy| Some((copy, owner?)))
+            {
+                let _needs_root = give(copy, owner);
+            }
             secrets.iter().try_for_each(|file| give_secret(file, owner))?;
             share(&sandbox, owner, |sandbox| walk(sandbox, open_to_all))?;
             // The content of a volume was written by the container.
@@ -86,6 +94,14 @@ fn find_in_passwd(passwd: &str, name: &str) -> Option<Owner> {
     let line = passwd.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     let mut ids = line.split(':').skip(1).map(|id| id.parse().ok());
     Some(Owner { user: ids.next()??, group: ids.next()? })
+}
+
+/// Whether a file or a tree has a part that only its owner or group can read.
+fn is_private(path: &Path) -> bool {
+    walk(path, |_, metadata| {
+        if metadata.mode() & 0o004 == 0 { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
+    })
+    .is_err()
 }
 
 fn give_secret(file: &Path, owner: Option<Owner>) -> Result<(), String> {

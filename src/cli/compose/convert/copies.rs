@@ -53,7 +53,7 @@ impl CopyMount<'_, '_> {
         }
         if !is_readable_by_all {
             self.origin.warn(format!(
-                "{target} belongs to root, and its mode keeps other users out; if the service has another user, run 'chmod -R a+rX' on it"
+                "{target} belongs to the container's user, and its mode keeps others out; if the service switches to another user, run 'chmod -R a+rX' on it"
             ));
         }
     }

@@ -222,3 +222,14 @@ async fn warns_at_the_line_of_each_key_without_effect() {
     let output = Shop::of(&format!("{plain}\n    {}", keys.join("\n    "))).begin(1).await;
     (8..14).for_each(|line| assert!(output.contains(&format!("compose.yaml:{line}: ")), "{line}: {output}"));
 }
+
+#[tokio::test]
+async fn finished_service_starts_when_it_gets_restart_always() {
+    let service = |restart| format!("  db: {{image: db, restart: '{restart}', {CHECK}}}");
+    let mut shop = Shop::of(&service("no"));
+    shop.begin(1).await;
+    assert_eq!(shop.run_with(&[("db", 0)]), [1]);
+    shop.define(&service("always"));
+    shop.release(1, "").await;
+    assert_eq!(shop.live("db").len(), 1);
+}

@@ -32,6 +32,7 @@ fn seeds_once_for_the_user_and_mounts_large_trees() {
     let first =
         "test $(cat /storage/logs/.gitignore) = seeded; test $(cat /mnt/link) = v1; test ! -e /mnt/mesos";
     shop.write("source/run", &format!("{first}; for file in {files}; do echo written >$file; done"));
+    fs::set_permissions(shop.dir.join("source/run"), fs::Permissions::from_mode(0o600)).unwrap();
     shop.run("deploy . --dry-run", 0, &["would be created"]);
     shop.run("deploy .", 0, &["neither encrypted nor backed up", "/shop/app: finished"]);
     shop.run("deploy . --dry-run --exit-code", 0, &[]);
