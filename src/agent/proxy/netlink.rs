@@ -11,8 +11,7 @@ use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, bind, recv, send, socket_with,
 };
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::UdpSocket;
 
 use platformd_core::domain::PROJECT_ADDRESSES;
 
@@ -116,21 +115,21 @@ fn request(kind: u16, flags: u16, payload: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// The changes that any program makes to nftables.
-pub(super) struct RulesetEvents(AsyncFd<OwnedFd>);
+pub(super) struct RulesetEvents(UdpSocket);
 
 impl RulesetEvents {
     pub(super) fn subscribe() -> io::Result<Self> {
         let socket = open(Some(NETFILTER))?;
         bind(&socket, &SocketAddrNetlink::new(0, 1 << (NFNLGRP_NFTABLES - 1)))?;
-        AsyncFd::new(socket).map(Self)
+        // Tokio has no type for netlink, and this one receives datagrams of any family.
+        UdpSocket::from_std(socket.into()).map(Self)
     }
 
     /// The names of the next tables and chains that were added or deleted, each with whether it was deleted. Fails if
     /// events were lost.
     pub(super) async fn next(&self) -> io::Result<Vec<(String, bool)>> {
         let mut bytes = vec![0; DATAGRAM_BYTES_MAX];
-        let receive = |socket: &OwnedFd| Ok(recv(socket, bytes.as_mut_slice(), RecvFlags::empty())?.0);
-        let length = self.0.async_io(Interest::READABLE | Interest::ERROR, receive).await?;
+        let length = self.0.recv(&mut bytes).await?;
         let (mut rest, mut names) = (bytes.get(..length).unwrap_or_default(), Vec::new());
         while let Ok(message) = NetlinkBuffer::new_checked(rest) {
             rest = rest.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
