@@ -48,7 +48,7 @@ fn keeps_single_instances_together_through_upgrades_and_drains_and_spreads_repli
 #[test]
 fn joins_a_database_that_starts_later_and_leaves_room_for_it() {
     let mut cluster = cluster(3);
-    let db = database().cpus(5.0).constraint("hostname", "IS", Some("a2")).after("/shop/big");
+    let db = database().cpus(5.0).constraint("hostname", "IS", Some("a2.local")).after("/shop/big");
     deploy(&mut cluster, &[service("cache"), service("big").cpus(4.0).after("/shop/cache"), db]);
     assert_eq!(host(&cluster, "cache"), host(&cluster, "db"));
     assert_ne!(host(&cluster, "big"), host(&cluster, "db"));
@@ -74,14 +74,14 @@ fn does_not_part_a_project_to_balance_load() {
 #[test]
 fn yields_to_constraints_reservations_own_volumes_and_low_memory() {
     let cases = [
-        (service("b").constraint("hostname", "UNLIKE", Some("a1")), false),
+        (service("b").constraint("hostname", "UNLIKE", Some("a1.local")), false),
         (service("b").cpus(7.0), false),
         (service("b").volume(10.0), false),
         (service("b"), true),
     ];
     for (app, is_low_on_memory) in cases {
         let mut cluster = cluster(3);
-        deploy(&mut cluster, &[service("a").cpus(2.0).constraint("hostname", "IS", Some("a1"))]);
+        deploy(&mut cluster, &[service("a").cpus(2.0).constraint("hostname", "IS", Some("a1.local"))]);
         let report = MachineReport { is_low_on_memory, ..MachineReport::default() }.into();
         cluster.record(vec![Command::RecordMachine { agent: AgentId::new("a1"), report }]);
         deploy(&mut cluster, std::slice::from_ref(&app));

@@ -41,7 +41,7 @@ expect "a port without a server refuses" ConnectionRefusedError client 1 ask db 
 quietly platformd scale /net/db 0
 await "a stopped app refuses" ConnectionRefusedError client 1 ask db
 
-on 1 nft 'add table inet other; add chain inet other all { type filter hook forward priority 0; policy drop; }'
+on 1 nft 'add table inet other; add chain inet other forward { type filter hook forward priority 0; policy drop; }'
 await "doctor names a firewall that drops bridged packets" "all their connections pass the proxy" on 1 platformd doctor
 expect "the proxy then connects them" 3 client 1 ask my_api
 on 1 nft delete table inet other
@@ -63,7 +63,7 @@ await "status says that Docker's rules are gone" "deleted Docker's rules" platfo
 
 on 1 systemctl stop platformd-agent.service
 on 1 nft flush ruleset
-nft 'add table ip router; add chain ip router in { type filter hook prerouting priority 0; }; add rule ip router in ip daddr 244.0.0.0/6 counter'
+nft 'add table ip router; add chain ip router arriving { type filter hook prerouting priority 0; }; add rule ip router arriving ip daddr 244.0.0.0/6 counter'
 expect "without the agent, connections wait after a reload" TimeoutError client 1 ask client2 "" 80 2
 expect_match "and no packet leaves the machine" "*packets 0 *" nft list table ip router
 on 1 systemctl start platformd-agent.service

@@ -21,6 +21,7 @@ start_image "$dir/tools"
 add_programs "$dir/tools" /bin/bash /usr/bin/{wait-for-it,env,timeout,date,basename,realpath,readlink,prometheus} "$psql" \
     /usr/sbin/{nginx,rsyslogd} /usr/lib/*/rsyslog/{imudp,lmnet}.so
 mkdir -p "$dir/tools/var/lib/nginx"
+ln -s "$(command -v busybox)" "$dir/tools/bin/which"
 for number in 1 2; do
     tar -C "$dir/tools" -c . | on "$number" docker import - tools:1 >/dev/null
     on "$number" sysctl -qw "net.bridge.bridge-nf-call-iptables=$((number - 1))"
