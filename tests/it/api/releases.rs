@@ -407,19 +407,17 @@ async fn takes_no_secret_from_a_deployment_that_came_between() {
 #[tokio::test]
 async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
     let mut shop = Shop::at(Level::LATEST);
-    shop.expect("kv put mode fast", &["exit 0"]).await;
-    for value in [json!({"kv": "mode"}), json!("slow")] {
-        let container = json!({
-            "name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": "serve"}},
-        });
-        shop.write(
-            "pod.json",
-            &json!({"id": "/a", "environment": {"MODE": value}, "containers": [container]}).to_string(),
-        );
+    let container =
+        json!({"name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": "serve"}}});
+    let plain = json!({"id": "/a", "scaling": {"kind": "fixed", "instances": 0}, "containers": [container]});
+    let mut with_data = plain.clone();
+    with_data["volumes"] = json!([{"name": "data", "persistent": {"size": 1}}]);
+    with_data["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "data"}]);
+    for pod in [plain, with_data] {
+        shop.write("pod.json", &pod.to_string());
         shop.change("deploy pod.json", &[]).await;
     }
-    shop.expect("kv delete mode", &["exit 0"]).await;
-    shop.expect("rollback a -d", &["mode", "exit 2"]).await;
+    shop.expect("rollback a -d", &["volumes can not be changed", "exit 2"]).await;
 }
 
 #[tokio::test]
