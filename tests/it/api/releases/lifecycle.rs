@@ -90,7 +90,8 @@ async fn runs_no_finished_command_again_in_an_automatic_rollback() {
     shop.begin(1).await;
     shop.run_with(&[("seed:1", 0)]);
     shop.begin(2).await;
-    assert_eq!(shop.run_with(&[("seed:1", 0), ("seed:2", 1)]), [0, 3]);
+    assert_eq!(shop.run_with(&[("seed:1", 0), ("seed:2", 1)])[0], 0);
+    assert_eq!(shop.spec("seed").image(), Some("seed:1"));
 }
 
 #[tokio::test]
