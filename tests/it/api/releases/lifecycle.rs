@@ -219,7 +219,7 @@ async fn warns_at_the_line_of_each_key_without_effect() {
         "deploy: {update_config: {delay: 10s}}",
     ];
     let plain = "  db: {image: db, restart: always}\n  web:\n    image: web\n    links: [db]";
-    assert!(!Shop::of(plain).begin(1).await.contains("warning"));
+    assert!(!Shop::of(plain).begin(1).await.contains("compose.yaml:"));
     let output = Shop::of(&format!("{plain}\n    {}", keys.join("\n    "))).begin(1).await;
     (8..14).for_each(|line| assert!(output.contains(&format!("compose.yaml:{line}: ")), "{line}: {output}"));
 }

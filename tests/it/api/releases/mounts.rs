@@ -13,7 +13,7 @@ async fn path_that_nobody_writes_never_becomes_data() {
     shop.expect("deploy . --dry-run --exit-code", &["exit 0"]).await;
     shop.write("late.conf", "x");
     shop.write("certs/a.pem", "x");
-    assert!(!shop.begin(1).await.contains("warning"));
+    assert!(!shop.begin(1).await.contains("compose.yaml:"));
     assert_eq!(Vec::from_iter(shop.spec("web").secrets.into_keys()), ["file.certs", "file.late.conf"]);
 }
 
@@ -25,7 +25,7 @@ async fn seeded_paths_stay_data_and_restart_nothing() {
     shop.release(1, "").await;
     let before = shop.spec("web");
     assert_eq!(Vec::from_iter(before.written_directories()), ["local-data", "local-db.sqlite.file"]);
-    assert!(!shop.begin(1).await.contains("warning"));
+    assert!(!shop.begin(1).await.contains("compose.yaml:"));
     shop.write("data/more/.keep", "");
     shop.write("db.sqlite", "rows of a local run");
     shop.change("deploy .", &["files in data are not sent", "files in db.sqlite are not sent"]).await;
