@@ -334,7 +334,7 @@ impl<'a> Draft<'a> {
             let content =
                 definition.get("content").raw_text().map(|text| Tree::of_file(text.into_bytes(), 0o444));
             content.ok_or_else(|| {
-                definition.named(item.key).error("has no value; add 'file', 'environment' or 'external'")
+                definition.named(item.key).error("has no value; add 'file', 'environment' or 'external'");
             })
         };
         let tree = tree.ok()?;

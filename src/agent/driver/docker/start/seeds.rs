@@ -59,7 +59,7 @@ impl SeededMount {
             };
             match created {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    check_type(&path_of(name), entry.text.is_some())?
+                    check_type(&path_of(name), entry.text.is_some())?;
                 }
                 other => other?,
             }
