@@ -58,7 +58,7 @@ pub(crate) async fn push(
     let known: BTreeSet<&str> = agents.iter().filter_map(|agent| agent.architecture.as_deref()).collect();
     let engine = Engine::find()?;
     let platform = choose_platform(engine, &whole, &known).await;
-    let saved = read(master, engine, &whole, platform.as_deref(), image, Some(&app)).await?;
+    let saved = read(master, engine, &whole, platform.as_deref(), image, Some(&app), false).await?;
     let architecture = saved.config.architecture;
     if !known.is_empty() && !known.contains(architecture.as_str()) {
         print_warnings(&[format!(
@@ -94,14 +94,14 @@ async fn read(
     platform: Option<&str>,
     name: &str,
     app: Option<&AppId>,
+    is_dry_run: bool,
 ) -> Result<SavedImage, ExitError> {
-    if let Some(inspection) = engine.inspect(image, platform).await
-        && let Some(stored) = inspection.find_stored(master).await
+    if let Some(app) = app
+        && let Some(inspection) = engine.inspect(image, platform).await
+        && let Some(stored) = inspection.find_stored(master, app).await
+        && (is_dry_run || push::has_layers(master, &stored, app).await?)
     {
-        match app {
-            Some(app) if !push::has_layers(master, &stored, app).await? => {}
-            _ => return Ok(stored),
-        }
+        return Ok(stored);
     }
     SavedImage::read(engine.save(image, platform).await?, name).await
 }
@@ -143,9 +143,7 @@ pub(crate) async fn build(
     for build in builds {
         print_note(&format!("building {}", build.service));
         let tag = run_build(engine, selected, build, builds).await?;
-        let saved =
-            read(master, engine, &tag, None, &build.service, build.apps.first().filter(|_| !is_dry_run))
-                .await;
+        let saved = read(master, engine, &tag, None, &build.service, build.apps.first(), is_dry_run).await;
         let _best_effort = engine.output(&["rmi", &tag]).await;
         let saved = saved?;
         for app in &build.apps {

@@ -241,6 +241,7 @@ pub(crate) fn all() -> Vec<Route> {
             .or(202, "Layers are missing, or are being copied to other masters", "PushResponse"),
         route("GET /v1/images/configs", Deploy, stored_images::configs, "Find stored images by their layers")
             .scoped(Handler)
+            .parameter("path", STRING, "Only the images that were pushed to this path")
             .parameter("layers", STRING, "Digests of all layers, the lowest first, separated by commas")
             .ok("ImageConfigList"),
         route("PUT /v1/images/layers/{digest}", Deploy, stored_images::upload, "Upload a layer with gzip")

@@ -55,7 +55,9 @@ pub(super) async fn configs(
 ) -> Result<Json<ImageConfigList>, ApiError> {
     let layers = query.get("layers").into_iter().flat_map(|list| list.split(',')).map(parse_digest);
     let layers = layers.collect::<Result<Vec<_>, _>>()?;
-    Ok(Json(ImageConfigList { configs: context.images.find_configs(&caller, &layers).await }))
+    Ok(Json(ImageConfigList {
+        configs: context.images.find_configs(&caller, &layers, query.get("path")).await,
+    }))
 }
 
 pub(super) async fn upload(

@@ -8,8 +8,8 @@ use super::archive::SavedImage;
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use platformd_core::api_types::images::ImageConfigList;
-use platformd_core::domain::Digest;
 use platformd_core::domain::stored_image::ImageConfig;
+use platformd_core::domain::{AppId, Digest};
 
 /// What `docker image inspect` prints.
 #[derive(Deserialize)]
@@ -61,9 +61,12 @@ impl Inspection {
     }
 
     /// The result has no layers. Errors, such as that of masters before 0.4.0, only cost the export.
-    pub(super) async fn find_stored(&self, master: &MasterClient) -> Option<SavedImage> {
+    pub(super) async fn find_stored(&self, master: &MasterClient, app: &AppId) -> Option<SavedImage> {
         let layers: Vec<String> = self.root_fs.layers.iter().map(Digest::to_string).collect();
-        let path = format!("/v1/images/configs?layers={}", layers.join(","));
+        // Without a digest, only those who may deploy this app are trusted: another scope could store a configuration
+        // that looks equal here, and that an engine reads differently.
+        let filter = if self.descriptor.is_some() { format!("&path={app}") } else { String::new() };
+        let path = format!("/v1/images/configs?layers={}{filter}", layers.join(","));
         let ImageConfigList { configs } = get(master, &path).await.ok()?;
         configs.into_iter().find_map(|config_text| {
             let config =

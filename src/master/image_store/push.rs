@@ -95,10 +95,13 @@ impl ImageStore {
     }
 
     /// The configurations of the caller's images with exactly these layers, the latest push first.
-    pub async fn find_configs(&self, caller: &Caller, layers: &[Digest]) -> Vec<String> {
+    pub async fn find_configs(&self, caller: &Caller, layers: &[Digest], path: Option<&str>) -> Vec<String> {
         let (state, scope) = (self.service.store().snapshot(), caller.access.scope.as_ref());
         let images = state.stored_images.iter().filter(|(name, image)| {
             image.layers.iter().map(|it| &it.digest).eq(layers)
+                && path.is_none_or(|path| {
+                    StoredImageName::parse(name).is_some_and(|it| it.path.as_str() == path)
+                })
                 && scope.is_none_or(|scope| StoredImageName::is_covered(name, scope))
         });
         let by_time: BTreeSet<_> = images.map(|(_, image)| (image.pushed_at, image.config.digest)).collect();

@@ -77,9 +77,9 @@ check_builds() {
     expect_match "an unchanged build sends nothing" '*sent 0 of 2 layers*' as_deployer deploy compose.yaml
     expect "and exports nothing" 0 count_exports as_deployer deploy compose.yaml
     expect "and restarts nothing" "$before" containers
-    expect "a push to another path exports nothing" 0 count_exports as_deployer images push site-web --app /site/copy
+    expect "a push of that image exports nothing" 0 count_exports as_deployer images push site-web --app /site/web
     printf '%s\n' 'FROM site-web' 'USER nobody' | quietly laptop docker build --tag site-other -
-    expect "an image that only has the same layers is exported" 1 count_exports as_deployer images push site-other
+    expect "an image that only has the same layers is exported" 1 count_exports as_deployer images push site-other --app /site/web
 
     echo "COPY missing /" >>Dockerfile
     expect_failure "a failed build names its place" '*compose.yaml:4: the build of web failed*' as_deployer deploy compose.yaml

@@ -133,6 +133,12 @@ async fn shows_a_configuration_only_to_those_who_can_run_its_image() {
     {
         assert_eq!(&client.get(path).await.expect_status(200).json()["configs"], expected);
     }
+    for (path, expected) in [("/shop/web", &found), ("/shop", &none)] {
+        assert_eq!(
+            &ann.get(&format!("{both}&path={path}")).await.expect_status(200).json()["configs"],
+            expected
+        );
+    }
     ann.client("reader", "viewer", None).await.get(&both).await.expect_status(403);
     shop.get(&format!("{base},x")).await.expect_status(400);
 }
