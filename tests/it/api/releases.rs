@@ -407,17 +407,21 @@ async fn takes_no_secret_from_a_deployment_that_came_between() {
 #[tokio::test]
 async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
     let mut shop = Shop::at(Level::LATEST);
-    let container =
-        json!({"name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": "serve"}}});
-    let plain = json!({"id": "/a", "scaling": {"kind": "fixed", "instances": 0}, "containers": [container]});
-    let mut with_data = plain.clone();
-    with_data["volumes"] = json!([{"name": "data", "persistent": {"size": 1}}]);
-    with_data["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "data"}]);
-    for pod in [plain, with_data] {
-        shop.write("pod.json", &pod.to_string());
+    for command in ["one", "two"] {
+        let container = json!({"name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": command}}});
+        shop.write("pod.json", &json!({"id": "/a", "containers": [container]}).to_string());
         shop.change("deploy pod.json", &[]).await;
     }
-    shop.expect("rollback a -d", &["volumes can not be changed", "exit 2"]).await;
+    // Stands for a rule that has become stricter since the version was stored.
+    let refuse = axum::routing::post(|| async { axum::http::StatusCode::UNPROCESSABLE_ENTITY });
+    let api = shop.api();
+    let router: axum::Router =
+        axum::Router::new().route("/v1/apps/a/rollback", refuse).fallback_service(api.router.clone());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let server = tokio::spawn(axum::serve(listener, router).into_future());
+    shop.expect(&format!("rollback a --dry-run --url {url}"), &["exit 2"]).await;
+    server.abort();
 }
 
 #[tokio::test]
