@@ -161,7 +161,7 @@ impl ProjectRules {
             match tcp {
                 TcpPath::Wait => rules.redirect.push(format!("{to_app} drop")),
                 TcpPath::Refuse => {
-                    rules.redirect.push(format!("{to_app} meta l4proto tcp redirect to :{REFUSAL_PORT}"))
+                    rules.redirect.push(format!("{to_app} meta l4proto tcp redirect to :{REFUSAL_PORT}"));
                 }
                 TcpPath::Target | TcpPath::Proxy => {}
             }

@@ -55,3 +55,25 @@ pub fn is_overlapping(a: IpAddr, b: IpAddr) -> bool {
     let covers = |wide: IpAddr, other: IpAddr| wide.is_unspecified() && (wide.is_ipv6() || other.is_ipv4());
     a == b || covers(a, b) || covers(b, a)
 }
+
+/// A port that a project publishes, although platformd usually listens on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SharedPort {
+    /// The default route: it gets the plain requests to the ingress that no host name matches.
+    Http,
+    /// It gets the TLS connections to the ingress that name no known host, still encrypted.
+    Https,
+    /// Loopback is left to the API of a master.
+    Api,
+}
+
+impl SharedPort {
+    pub fn of(service_port: u16, is_private: bool) -> Option<Self> {
+        match service_port {
+            80 if !is_private => Some(Self::Http),
+            443 if !is_private => Some(Self::Https),
+            8080 => Some(Self::Api),
+            _ => None,
+        }
+    }
+}

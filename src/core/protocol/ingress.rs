@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::domain::HostRoute;
 use crate::domain::Protection;
+pub use crate::domain::machine_ports::SharedPort;
 
 /// Who reaches the instances behind a service port, and under which names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,28 +48,6 @@ pub struct Exposure {
     /// Requests for `hosts` are never redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_plain_http: bool,
-}
-
-/// A port that a project publishes, although platformd usually listens on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum SharedPort {
-    /// The default route: it gets the plain requests to the ingress that no host name matches.
-    Http,
-    /// It gets the TLS connections to the ingress that name no known host, still encrypted.
-    Https,
-    /// Loopback is left to the API of a master.
-    Api,
-}
-
-impl SharedPort {
-    pub fn of(service_port: u16, is_private: bool) -> Option<Self> {
-        match service_port {
-            80 if !is_private => Some(Self::Http),
-            443 if !is_private => Some(Self::Https),
-            8080 => Some(Self::Api),
-            _ => None,
-        }
-    }
 }
 
 /// Changes that belong to no single service port. A full table of routes keeps what is not mentioned here.

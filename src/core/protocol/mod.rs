@@ -248,6 +248,7 @@ pub struct StatusUpdate {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a message is handled as soon as it is decoded")]
 pub enum FromMaster {
     /// The sender is the leader, and the agent is registered.
     Welcome { protocol: u16, fence: Fence, heartbeat_millis: u64 },

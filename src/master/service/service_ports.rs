@@ -2,8 +2,8 @@
 
 use super::status::summarize_hostnames;
 use super::{SERVICE_PORTS, ServiceError};
+use platformd_core::domain::machine_ports::SharedPort;
 use platformd_core::domain::{AppId, Level, PortOrigin, PortRanges, RunSpec};
-use platformd_core::protocol::SharedPort;
 use platformd_core::state::ClusterState;
 
 /// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.

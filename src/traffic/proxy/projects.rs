@@ -147,7 +147,7 @@ impl Projects {
             let (app, chosen) = {
                 let routes = self.read();
                 let app = routes.apps_in(network).find(|app| app.address == *destination.ip());
-                let found = app.map(|app| (app, app.balancer.choose(&tried).and_then(|it| it.begin())));
+                let found = app.map(|app| (app, app.balancer.choose(&tried).and_then(Upstream::begin)));
                 let found = found.or_else(|| {
                     let (app, instance) = routes
                         .apps_in(network)
