@@ -434,7 +434,8 @@ pub(crate) fn all() -> Vec<Route> {
             .served_by(AnyMaster),
         route("GET /v1/tasks/{task}/logs", View, logs::stream, "Read the output of a task")
             .scoped(Handler)
-            .query("follow tail since previous timestamps masked")
+            .query(LOG_QUERY)
+            .parameter("masked", FLAG, "Hide the secrets of a running task")
             .ok(TEXT)
             .served_by(AnyMaster),
         route("GET /v1/tokens", Admin, tokens::list, "List tokens").query("stale").ok("TokenList"),

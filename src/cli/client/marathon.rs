@@ -34,7 +34,7 @@ pub(crate) struct App {
     pub(crate) cpus: f64,
     pub(crate) mem: f64,
     /// Each is a number or `unlimited`.
-    pub(crate) resource_limits: BTreeMap<String, serde_json::Value>,
+    pub(crate) resource_limits: BTreeMap<String, super::json::Json>,
     pub(crate) labels: BTreeMap<String, IgnoredAny>,
     cmd: Option<String>,
     args: Option<Vec<String>>,

@@ -1,7 +1,6 @@
 //! What `status` says about CPUs and memory. Most services of Compose files reserve neither, so it shows what they use.
 
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::client::http::{MasterClient, get};
 use crate::client::marathon::App;
@@ -51,7 +50,7 @@ pub(super) fn describe_app(app: &App, measured: Measured) -> Vec<String> {
     let is_service = app.labels.contains_key(SERVICE_LABEL);
     let cpus = Some(app.cpus).filter(|cpus| !is_service || *cpus > PLACEHOLDER_CPUS.to_f64());
     let mem = Some(app.mem).filter(|mem| !is_service || *mem > 0.0);
-    let limit = |name: &str| app.resource_limits.get(name).and_then(Value::as_f64);
+    let limit = |name: &str| app.resource_limits.get(name)?.decode_or_default::<Option<f64>>();
     let each = |cpus: Option<f64>, mem: Option<f64>| amounts(cpus, mem).map(|it| it + " for each instance");
     let mut lines = vec![format!("Resources:    {}", each(cpus, mem).as_deref().unwrap_or("none reserved"))];
     let limits = each(limit("cpus"), limit("mem"));
