@@ -99,6 +99,8 @@ pub struct Cluster {
     pub ports: BTreeMap<u16, AppId>,
     /// The ports on which `platformd dev` itself listens.
     pub api_ports: BTreeSet<u16>,
+    /// TCP ports that platformd or sshd needs on some machine.
+    pub reserved_ports: Vec<u16>,
     pub directories: ProjectDirectories,
     /// Whether the masters know `keep` and `directories` of a request, which came with 0.4.0.
     pub can_record_directories: bool,

@@ -117,3 +117,21 @@ fn join_refuses_bad_tokens_and_can_be_repeated() {
     machine.set_up(&["init"]).expect_error(3, "is an agent");
     assert_eq!(machine.files(), before);
 }
+
+#[test]
+fn names_a_mounted_link_that_leads_out_of_a_project() {
+    let (first, _master, _) = Machine::first();
+    fs::create_dir(first.path("shop")).unwrap();
+    fs::write(first.path("private.key"), "key").unwrap();
+    std::os::unix::fs::symlink("../private.key", first.path("shop/conf")).unwrap();
+    let file = first.path("shop/compose.yaml");
+    for (source, is_named) in [("./conf", true), ("../private.key", false)] {
+        fs::write(
+            &file,
+            format!("services: {{web: {{image: web.invalid/web, volumes: ['{source}:/conf:ro']}}}}"),
+        )
+        .unwrap();
+        let ended = first.run(&["deploy", "--dry-run", file.to_str().unwrap()]);
+        assert_eq!((ended.code, ended.stderr.contains("private.key is sent")), (0, is_named), "{ended:?}");
+    }
+}

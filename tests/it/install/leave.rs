@@ -197,3 +197,23 @@ fn names_a_way_out_of_what_an_earlier_cluster_or_a_failed_join_has_left() {
     leave(&machine, &first, &["--local"]).expect_success();
     assert_eq!(files_of_platformd(&machine), [""; 0]);
 }
+
+#[test]
+fn names_the_images_that_stay_in_the_engine() {
+    let machine = Machine::new();
+    machine.set_up(&["init"]).expect_success();
+    let socket = machine.path("engine.sock");
+    let table = format!("[agent]\ndocker-socket = {socket:?}\n");
+    fs::write(machine.path(SETTINGS), machine.read(SETTINGS).replace("[agent]\n", &table)).unwrap();
+    let engine = std::os::unix::net::UnixListener::bind(socket).unwrap();
+    std::thread::spawn(move || {
+        for mut stream in engine.incoming().flatten() {
+            let mut request = [0; 1024];
+            if stream.read(&mut request).is_ok() && request.starts_with(b"GET /images/json") {
+                let images = json!([{"RepoTags": null}, {"RepoTags": ["cluster.invalid/shop/web:1"]}]);
+                let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{images}");
+            }
+        }
+    });
+    assert!(leave(&machine, &machine, &["--local"]).expect_success().contains("Images of your apps"));
+}

@@ -36,7 +36,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         instances_before_stop
             .extend(members.into_iter().filter_map(|app| Some((app.id, app.instances_before_stop?))));
     }
-    let EndpointList { services, .. } = get(master, "/v1/endpoints").await?;
+    let EndpointList { services, reserved_ports, .. } = get(master, "/v1/endpoints").await?;
     let ports =
         services.into_iter().filter_map(|it| Some((it.service_port, AppId::parse(&it.app).ok()?))).collect();
     let QuotaList { quotas, .. } = get_optional(master, "/v1/quotas").await?.unwrap_or_default();
@@ -67,6 +67,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         instances_before_stop,
         ports,
         api_ports: BTreeSet::new(),
+        reserved_ports,
         directories,
         can_record_directories,
         has_safeguards: Some(can_record_directories),

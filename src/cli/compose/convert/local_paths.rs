@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use super::draft::{Draft, plain_name};
 use super::field::Field;
 use super::files::{FileError, Tree};
-use super::mounts::{Source, data_advice, is_docker_socket, volume_owners};
+use super::mounts::{Source, data_advice, is_docker_socket, volume_owners, warn_about_link};
 use super::{EXTENSION, Inputs};
 use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{AppId, RunSpec};
@@ -109,6 +109,7 @@ impl<'a> Draft<'a> {
         } else if cluster.directories.contains_key(&file_name) {
             self.keep_data(file_name, &Tree::of_file(Vec::new(), 0o644), found, (item, &shown))
         } else {
+            warn_about_link(path, &project.directory, item);
             let tree = match found {
                 Ok(tree) => tree,
                 Err(FileError::Missing) => missing_tree(path, item, &shown, had_files)?,

@@ -317,6 +317,7 @@ impl<'a> Draft<'a> {
                 definition.get("external").get("name").or(definition.get("name")).text().unwrap_or(key);
             return mount(Source::External(format!("{group}/{}", name.trim_start_matches('/')), mode));
         } else if let Some(path) = file.text() {
+            warn_about_link(Path::new(&path), &project.directory, file);
             read(Path::new(&path)).map_err(|error| match error {
                 FileError::Missing => file.error(format!("{path} does not exist; create it")),
                 FileError::TooLarge => file.error(too_large(self.inputs)),
@@ -405,6 +406,17 @@ fn read_target(item: Field, target: Option<String>, directory: &str) -> Option<S
         item.error("expected a target such as /data, without '..'");
     }
     is_valid.then(|| path.components().collect::<PathBuf>().to_string_lossy().into_owned())
+}
+
+/// Unlike `../x`, a link does not show in the Compose file that it sends something from outside the project.
+pub(super) fn warn_about_link(path: &Path, project: &Path, item: Field<'_>) {
+    if let (Ok(real), Ok(top)) = (path.canonicalize(), project.canonicalize())
+        && path.starts_with(project)
+        && !real.starts_with(top)
+    {
+        let real = real.display();
+        item.warn(format!("a link leads out of the project, so {real} is sent; check that it should be"));
+    }
 }
 
 fn read_host_path(path: &Path, item: Field) -> Option<Source> {

@@ -256,6 +256,12 @@ impl<'a> Draft<'a> {
             format!("port {number} belongs to the ingress, which is open to all")
         } else if port.is_private && shared.is_some() || cluster.api_ports.contains(&number) {
             format!("the API has port {number}")
+        } else if cluster.reserved_ports.contains(&number)
+            && port.protocols.contains("tcp")
+            && shared.is_none()
+            && !has_it
+        {
+            format!("platformd or sshd needs port {number}")
         } else if cluster.access.role != AccessRole::Admin && !has_it && !(first..=last).contains(&number) {
             format!("only an admin can publish port {number}, which is not between {first} and {last}")
         } else {
