@@ -1,9 +1,10 @@
 //! Deployments of several apps, without processes: what a failure rolls back, and where requests go meanwhile.
 
-use platformd::domain::{AppId, Canary, Level, RolloutOptions, RolloutPhase, TaskState};
+use platformd::domain::{AppId, Canary, Level, RolloutOptions, RolloutPhase, Scope, TaskState};
 use platformd::endpoints::{RoutingTable, ServiceRoutes, TrafficMode};
 use platformd::planner::unsuccessful_versions;
-use platformd::state::{Command, DeploymentOutcome};
+use platformd::state::event::{AppEvent, AppEventKind};
+use platformd::state::{Command, DeploymentOutcome, Event};
 use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
 fn running(level: Level, apps: &[AppBuilder]) -> TestCluster {
@@ -176,5 +177,23 @@ fn changes_the_mode_of_a_port_together_with_its_instances() {
             }
         });
         assert_eq!(routes(&cluster, &cluster)[0].mode, TrafficMode::Grpc);
+    }
+}
+
+#[test]
+fn event_of_a_rollback_names_no_app_of_another_scope() {
+    // The rollback leaves the other app out, and says why.
+    let manual = RolloutOptions { auto_rollback: Some(false), ..Default::default() };
+    for (other, is_named) in [("/shop/db", true), ("/bank/db", false)] {
+        let apps = |cmd: &str, web: &str| [app("/shop/web", web), app(other, cmd).rollout(manual)];
+        let mut cluster = running(Level::LATEST, &apps("old", "old"));
+        cluster.deploy_together(&apps("new", "bad"));
+        run_until_quiet(&mut cluster);
+        let (app, failure) = (id("/shop/web"), failure(&cluster).map(Into::into));
+        let (version, change) = (cluster.state.apps.get(&app).unwrap().version, AppEventKind::Updated);
+        let event = Event::App(AppEvent { app, change, version, user: None, origin: None, failure }.into());
+        assert!(format!("{event:?}").contains(other), "{event:?}");
+        let scoped = event.within(&Scope::parse("/shop").unwrap(), &cluster.state).unwrap();
+        assert_eq!(format!("{scoped:?}").contains(other), is_named, "{scoped:?}");
     }
 }

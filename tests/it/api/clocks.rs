@@ -1,7 +1,7 @@
 //! Clocks of masters that jump or differ.
 
 use platformd::domain::{Level, TaskState, Timestamp};
-use platformd::state::StartedTimes;
+use platformd::state::{ClusterState, Command, LogEntry, StartedTimes, apply};
 use serde_json::{Value, json};
 
 use super::leader::Leader;
@@ -224,4 +224,17 @@ async fn names_master_whose_clock_differs_from_the_others() {
         api.get("/v1/status").await.json()["problems"],
         json!([{"code": "clock_skew", "master": "m1:80", "message": message}])
     );
+}
+
+#[test]
+fn clock_that_is_set_back_does_not_prolong_the_previous_peer_key() {
+    let at = |minute: i64| Timestamp::from_seconds(minute * 60);
+    // Logs of the earlier level are replayed as they were.
+    for (level, removed_at) in [(Level::V0_3, 100), (Level::V0_4, 85)] {
+        let mut state = ClusterState::default();
+        apply(&mut state, 1, &LogEntry { at: at(120), commands: vec![Command::RaiseLevel { level }] });
+        state.agent_removals = Some((1, at(100)));
+        apply(&mut state, 2, &LogEntry { at: at(120), commands: vec![Command::CorrectTime { to: at(105) }] });
+        assert_eq!(state.agent_removals, Some((1, at(removed_at))));
+    }
 }

@@ -32,7 +32,6 @@ mod instances;
 mod jobs;
 mod kv;
 mod leader;
-mod leaks;
 mod limits;
 mod lost_runs;
 mod marathon_schemas;
