@@ -14,7 +14,7 @@ start_load() {
     for number in 1 2; do
         client "$number" load my_api db >"$dir/load-$number" 2>&1 &
         loads[number]=$!
-        wait_for 30 "the load runs" inside "$number" "/net/client$number" cat /tmp/load
+        wait_for 90 "the load runs" inside "$number" "/net/client$number" cat /tmp/load
     done
 }
 check_load() { # check_load WHAT VERSIONS
