@@ -344,7 +344,9 @@ impl ClusterState {
         let ready = instances.find(|row| self.has_proxies() && row.is_ready());
         let gets_requests = ready.is_some_and(|row| self.has_routed_ports(row));
         move |instance| {
-            self.serves(instance) && (!gets_requests || instance.is_ready() || instance.is_finished)
+            // Otherwise a command that has failed could never replace one that has finished.
+            self.has_tolerated_failure(instance) && !self.is_outdated(instance)
+                || self.serves(instance) && (!gets_requests || instance.is_ready() || instance.is_finished)
         }
     }
 

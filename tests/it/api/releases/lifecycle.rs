@@ -66,9 +66,9 @@ impl Shop {
 
 #[tokio::test]
 async fn runs_a_failed_command_as_often_as_restart_says_and_releases_the_rest() {
-    for (restart, runs) in [("no", 1), ("on-failure:4", 5)] {
+    for (restart, runs, volume) in [("no", 1, ""), ("no", 1, "'data:/data'"), ("on-failure:4", 5, "")] {
         let mut shop = Shop::of(&format!(
-            "  seed: {{image: 'seed:$TAG', restart: '{restart}', volumes: ['data:/data'], {CHECK}}}
+            "  seed: {{image: 'seed:$TAG', restart: '{restart}', volumes: [{volume}], {CHECK}}}
   web: {{image: 'web:$TAG', ports: ['80'], depends_on: [seed]}}"
         ));
         shop.begin(1).await;
