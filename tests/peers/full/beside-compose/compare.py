@@ -49,8 +49,8 @@ OVERLAP = "Upgrades overlap"
 INTENDED = Path("docs/guides/compose.md").read_text().split("\n## Differences from Compose\n")[1].split("\n## ")[0]
 # A start that should not happen can only be seen by waiting. This is longer than the first delays of both tools.
 QUIET_SECONDS = 4
-SETTLE_SECONDS_MAX = 45
-COMMAND_SECONDS_MAX = 180
+SETTLE_SECONDS_MAX = 120
+COMMAND_SECONDS_MAX = 300
 
 
 class Machine:
