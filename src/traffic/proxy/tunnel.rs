@@ -14,9 +14,8 @@ use super::activity::{Activity, Monitored, StallDetector};
 use super::reset::{LAST_DATA_TIMEOUT, ResetSwitch};
 use super::service::Service;
 
-/// Buffer size per direction, and while more data waits than that.
+/// Buffer size per direction.
 const BUFFER_BYTES: usize = 16 << 10;
-const BULK_BUFFER_BYTES: usize = 64 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A connection with one closed direction ends after an hour without data. Others may be idle forever; keep-alive
 /// probes of the kernel detect lost peers.
@@ -114,14 +113,13 @@ async fn copy_one_way(
     };
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     loop {
-        let size = match from.read_buf(&mut buffer).await {
+        match from.read_buf(&mut buffer).await {
             Ok(0) if !is_broken.load(Ordering::Relaxed) => {
                 return to.shutdown().await.map_or_else(failed, |()| End::Clean);
             }
             Ok(0) | Err(_) => return End::ReadFailed,
-            Ok(BUFFER_BYTES..) => BULK_BUFFER_BYTES,
-            Ok(_) => BUFFER_BYTES,
-        };
+            Ok(_) => {}
+        }
         let write = async {
             to.write_all(&buffer).await?;
             to.flush().await
@@ -130,8 +128,5 @@ async fn copy_one_way(
             return failed(error);
         }
         buffer.clear();
-        if buffer.capacity() != size {
-            buffer = Vec::with_capacity(size);
-        }
     }
 }
