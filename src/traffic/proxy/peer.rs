@@ -21,8 +21,8 @@ use super::tunnel;
 use super::upstream::Upstream;
 use platformd_base::env::{self, Clock as _, SystemClock};
 use platformd_base::transport::{Io, PeerSecurity};
-use platformd_core::domain::{TaskId, Timestamp, fingerprint};
-use platformd_core::protocol::{Endpoint, PeerKeys};
+use platformd_core::domain::{TaskId, Timestamp};
+use platformd_core::protocol::PeerKeys;
 
 /// Protocol and version.
 const MAGIC: [u8; 4] = *b"PDP1";
@@ -67,7 +67,7 @@ pub async fn connect(upstream: &Upstream, port: u16, keys: &PeerKeyring) -> io::
     // The other proxy may not have the current key yet.
     for key in keys.valid() {
         let stream = upstream.connect().await?.for_tunnel();
-        match timeout(HANDSHAKE_TIMEOUT, call(stream, key, &upstream.endpoint, port)).await? {
+        match timeout(HANDSHAKE_TIMEOUT, call(stream, key, &upstream.endpoint.task, port)).await? {
             Ok(Some(stream)) => return Ok(stream),
             Ok(None) => return Err(io::ErrorKind::ConnectionRefused.into()),
             Err(error) => {
@@ -82,13 +82,12 @@ pub async fn connect(upstream: &Upstream, port: u16, keys: &PeerKeyring) -> io::
 async fn call(
     mut stream: InstanceStream,
     key: &PeerSecurity,
-    peer: &Endpoint,
+    task: &TaskId,
     port: u16,
 ) -> io::Result<Option<Box<dyn Io>>> {
     stream.write_all(&[MAGIC.as_slice(), &key.id].concat()).await?;
-    let mut stream =
-        key.connect(fingerprint(format!("{}:{}", peer.host, peer.port).as_str()), stream).await?;
-    let task = peer.task.as_str().as_bytes();
+    let mut stream = key.connect(stream).await?;
+    let task = task.as_str().as_bytes();
     let length = u16::try_from(task.len()).map_err(io::Error::other)?;
     stream.write_all(&[&port.to_be_bytes(), &length.to_be_bytes(), task].concat()).await?;
     stream.flush().await?;

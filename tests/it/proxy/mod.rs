@@ -10,7 +10,6 @@ mod http;
 mod ingress;
 mod lifecycle;
 mod outcomes;
-mod peer_sessions;
 mod private;
 mod protection;
 mod raw;

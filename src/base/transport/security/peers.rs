@@ -3,18 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::Resumption;
+use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
-use rustls::server::{AlwaysResolvesServerRawPublicKeys, ServerSessionMemoryCache};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{Io, KnownKeys, SecretError, Seed, UNUSABLE_KEYS, certified_key, connector, provider};
 
-/// Sessions that each side keeps, so that later connections need no signatures.
-const SESSIONS_MAX: usize = 1024;
-
-/// Cheap to clone. Sessions are resumed only within one value, so they end with their key.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct PeerSecurity {
     /// The public key. A client sends it before the handshake, so that a server with two keys knows which to use.
@@ -33,16 +29,12 @@ impl PeerSecurity {
             .map_err(|_| UNUSABLE_KEYS)?
             .with_client_cert_verifier(Arc::new(peers.clone()))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-        server.send_tls13_tickets = 1;
-        server.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
-        let mut client = ClientConfig::clone(connector(own, peers)?.config());
-        client.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);
-        Ok(Self { id: public_key.0, connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+        server.send_tls13_tickets = 0;
+        Ok(Self { id: public_key.0, connector: connector(own, peers)?, acceptor: Arc::new(server).into() })
     }
 
-    /// `peer` tells the sessions with one server from those with others.
-    pub async fn connect(&self, peer: u64, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
-        let name = ServerName::try_from(format!("peer-{peer:x}")).map_err(io::Error::other)?;
+    pub async fn connect(&self, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
         Ok(Box::new(self.connector.connect(name, stream).await?))
     }
 
