@@ -7,6 +7,8 @@ use platformd_core::domain::{AgentInfo, AppId, Level};
 use platformd_core::state::ClusterState;
 
 const PROBLEMS_MAX: usize = 20;
+/// Web servers publish it for visitors, and its clients fall back to TCP.
+const HTTP3_PORT: u16 = 443;
 
 pub(super) fn problems(state: &ClusterState) -> Vec<Problem> {
     state.apps.iter().filter_map(|(app, _)| problem(state, app)).take(PROBLEMS_MAX).collect()
@@ -14,7 +16,7 @@ pub(super) fn problems(state: &ClusterState) -> Vec<Problem> {
 
 fn problem(state: &ClusterState, app: &AppId) -> Option<Problem> {
     let spec = |app: &AppId| state.current(app).map(|it| &it.spec).filter(|it| it.is_on_project_network());
-    let port = spec(app)?.udp_ports().pop_first()?;
+    let port = spec(app)?.udp_ports().into_iter().find(|port| *port != HTTP3_PORT)?;
     // Agents without a peer port share one host.
     let host = |agent: &AgentInfo| agent.projects.peer_port.map(|_| agent.id.clone());
     let served = Some(agents(state, app).map(host).collect::<BTreeSet<_>>()).filter(|it| !it.is_empty())?;
