@@ -132,6 +132,6 @@ fn names_a_mounted_link_that_leads_out_of_a_project() {
         )
         .unwrap();
         let ended = first.run(&["deploy", "--dry-run", file.to_str().unwrap()]);
-        assert_eq!((ended.code, ended.stderr.contains("private.key is sent")), (0, is_named), "{ended:?}");
+        assert_eq!((ended.code, ended.stdout.contains("private.key is sent")), (0, is_named), "{ended:?}");
     }
 }
