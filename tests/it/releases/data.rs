@@ -33,6 +33,16 @@ fn compare(path: &str, recorded: &Value, found: Option<&Value>, differences: &mu
                 compare(&format!("{path}[{at}]"), item, found.get(at), differences);
             }
         }
+        // The list has all known settings. Those of later releases follow, and must have no value.
+        (Value::Array(items), Some(Value::Array(found)))
+            if path == "/v1/settings .settings" && found.len() > items.len() =>
+        {
+            let (known, added) = found.split_at(items.len());
+            compare(path, recorded, Some(&known.into()), differences);
+            differences.extend(
+                added.iter().filter(|it| !it["value"].is_null()).map(|it| format!("{path}: has {it}")),
+            );
+        }
         (Value::String(recorded), Some(Value::String(found))) if path.ends_with(".nextRunAt") => {
             if !is_next_daily_run(recorded, found) {
                 differences.push(format!("{path}: was {recorded}, is {found}, not the next such time"));
