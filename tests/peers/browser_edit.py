@@ -62,7 +62,7 @@ CONTAINER = {
     "args": ["a b", "c\nd"],
     "instances": 0,
     "tty": True,
-    "completion": "allowed",
+    "completion": "allowed", "lifecycle": {"restart": "on-failure:3"},
     "container": {
         "type": "DOCKER",
         "docker": {"image": "web:1", "forcePullImage": True, "parameters": [{"key": "label", "value": "a=b"}]},
