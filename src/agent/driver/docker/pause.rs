@@ -1,8 +1,16 @@
 //! Pauses and resumes a container for a backup.
 
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
 use super::engine::{CallError, Engine};
 use super::{container_name, has_ended};
 use crate::driver::TaskHandle;
+
+/// A command that was created and never started must not prevent backups.
+const COMMAND_START_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The id of the container, or else its name.
 pub(crate) fn reference(handle: &TaskHandle) -> String {
@@ -40,7 +48,27 @@ impl<'a> Container<'a> {
         }
     }
 
+    /// `None` if the engine does not say.
+    async fn is_starting_command(&self) -> Option<bool> {
+        for id in self.engine.inspect(self.id).await.ok()?.inspect.exec_ids? {
+            if let Ok(exec) = self.engine.docker().ok()?.inspect_exec(&id).await
+                && exec.exit_code.is_none()
+                && exec.pid.is_none_or(|pid| pid == 0)
+            {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+
+    /// Docker never resumes a container that it has frozen in the middle of starting a command, such as a health check.
     pub(crate) async fn pause(&self) -> Result<(), String> {
+        let started = async {
+            while self.is_starting_command().await == Some(true) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _may_never_start = timeout(COMMAND_START_TIMEOUT, started).await;
         self.engine.pause(self.id).await.map_err(|error| describe(error, "pause", self.id))
     }
 
