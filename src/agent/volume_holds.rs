@@ -61,6 +61,10 @@ impl VolumeHolds {
         let _ = changes.wait_for(|state| !state.paused.as_ref().is_some_and(&is_affected)).await;
     }
 
+    pub(crate) fn may_pause(&self, task: &TaskId) -> bool {
+        self.0.borrow().paused.as_ref().is_some_and(|volume| may_depend_on(task, volume))
+    }
+
     /// Whether a pause may be why a check of `task` that began at `since` has failed.
     pub(crate) fn excuses(&self, task: &TaskId, since: Instant) -> bool {
         let state = self.0.borrow();

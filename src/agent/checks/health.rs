@@ -138,6 +138,8 @@ impl HealthProbe {
         match self.launch.check.protocol {
             HealthProtocol::Http | HealthProtocol::MesosHttp => self.probe_http(false).await,
             HealthProtocol::Tcp | HealthProtocol::MesosTcp => Some(self.probe_tcp().await),
+            // A pause must not catch the start of a command.
+            HealthProtocol::Command if self.holds.may_pause(&self.task) => None,
             HealthProtocol::Command => self.probe_command(limit).await,
             HealthProtocol::Https | HealthProtocol::MesosHttps => self.probe_http(true).await,
         }

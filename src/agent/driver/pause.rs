@@ -88,12 +88,16 @@ impl Target {
     /// Returns whether it runs. What somebody else has paused could be resumed at any time.
     async fn check(&self) -> Result<bool, String> {
         match self {
-            Self::Container { socket, id } => match Container::connect(socket, id).await?.activity().await? {
-                Activity::Running => Ok(true),
-                Activity::Ended => Ok(false),
-                Activity::Paused => Err(format!("container {id:.12} is paused already; resume it")),
-                Activity::Missing => Err(format!("container {id:.12} has just ended")),
-            },
+            Self::Container { socket, id } => {
+                let container = Container::connect(socket, id).await?;
+                container.wait_for_starting_commands().await;
+                match container.activity().await? {
+                    Activity::Running => Ok(true),
+                    Activity::Ended => Ok(false),
+                    Activity::Paused => Err(format!("container {id:.12} is paused already; resume it")),
+                    Activity::Missing => Err(format!("container {id:.12} has just ended")),
+                }
+            }
             Self::Processes(shim) if shim.exists() => Ok(true),
             Self::Processes(_) => Err("a task has just ended".to_owned()),
         }

@@ -1,18 +1,23 @@
-//! A host volume below a directory to which another container can write.
+//! A host volume below a directory to which another container can write, and the pause of containers.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use platformd::agent::driver::docker::{Allow, DockerDriver, DockerSettings};
 use platformd::agent::driver::{TaskDriver, TaskHandle};
 use platformd::domain::{AgentId, LaunchContainer, TaskLaunch, Volume};
-use platformd::testkit::a_container;
 use platformd::testkit::image::{self, TestImage, docker};
+use platformd::testkit::{a_container, has_root};
+use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::suite::{a_launch, start, wait_for_end, within};
 use crate::docker_proxy::{CREATE, Call, DockerProxy, Fault, START};
+use crate::spawned::{eventually, platformd};
 
 const UNPAUSE: Call = ("POST", "/unpause");
 
@@ -97,4 +102,45 @@ async fn refuses_link_that_appears_after_the_container_was_created() {
     let error = within(driver.start(&launch, CancellationToken::new())).await.unwrap_err();
     assert!(error.to_string().contains("is a link to"), "{error}");
     assert_eq!((host.proxy.pending_faults().len(), outside.join("file").exists()), (1, false));
+}
+
+#[tokio::test]
+async fn pause_holds_and_ends_although_it_catches_the_start_of_commands() {
+    let Some(host) = Host::new().filter(|_| has_root()) else { return };
+    let writer = host.launch("while :; do echo >> /data/ticks; sleep 0.01; done", &host.shared, false);
+    let writer = start(&host.driver().await, &writer).await;
+    let id = writer.container.clone().unwrap();
+    let running = Arc::new(());
+    for _ in 0..2 {
+        let (id, running) = (id.clone(), Arc::downgrade(&running));
+        std::thread::spawn(move || {
+            while running.strong_count() > 0 {
+                let _refused_while_paused = docker(&["exec", &id, "sh", "-c", ":"]);
+            }
+        });
+    }
+    let ticks = || std::fs::read(host.shared.join("ticks")).unwrap_or_default().len();
+    let file = host.dir.path().join("pause");
+    let target = json!({ "Container": { "socket": image::socket(), "id": id } });
+    let plan = json!({ "targets": [target], "limit": Duration::from_secs(40) });
+    let mut held = 0;
+    for _ in 0..30 {
+        std::fs::write(&file, plan.to_string()).unwrap();
+        let mut command = platformd(&["pause-tasks", file.to_str().unwrap()]);
+        let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut reports = BufReader::new(holder.stdout.take().unwrap()).lines();
+        // The kernel may refuse to freeze a container that forks.
+        if reports.next().unwrap().unwrap().contains("Paused") {
+            let before = ticks();
+            std::thread::sleep(Duration::from_millis(50));
+            assert_eq!(ticks(), before, "it writes during the pause");
+            held += 1;
+        }
+        let _may_have_ended = holder.stdin.take().unwrap().write_all(b"\n");
+        eventually("the pause ends", || holder.try_wait().unwrap());
+        let before = ticks();
+        eventually("the container runs", || (ticks() > before).then_some(()));
+        assert!(!is_paused(&writer));
+    }
+    assert!(held >= 20, "{held}");
 }

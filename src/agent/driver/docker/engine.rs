@@ -208,14 +208,6 @@ impl Engine {
         started.unwrap_or_else(|| Err(CallError::NoResponse(STALLED.to_owned())))
     }
 
-    pub(super) async fn pause(&self, id: &str) -> Result<(), CallError> {
-        within(CHANGE_TIMEOUT, self.docker()?.pause_container(id)).await
-    }
-
-    pub(super) async fn unpause(&self, id: &str) -> Result<(), CallError> {
-        within(CHANGE_TIMEOUT, self.docker()?.unpause_container(id)).await
-    }
-
     pub(super) async fn inspect(&self, id_or_name: &str) -> Result<ContainerInfo, CallError> {
         let docker = self.docker()?;
         let inspect = with_known_states(|| docker.inspect_container(id_or_name, None)).await?;

@@ -79,8 +79,9 @@ impl DockerDriver {
             std::fs::write(self.paused_file(), recorded.join("\n")).map_err(|error| {
                 CallError::Refused(format!("cannot write {}: {error}", self.paused_file().display()))
             })?;
+            // Without a response, it may run although the engine lists it as paused.
             if let Err(error) = self.engine.pause(&id).await
-                && self.is_active(&id).await?
+                && (matches!(error, CallError::NoResponse(_)) || self.is_active(&id).await?)
             {
                 let cause = error.into_driver_error(format!("cannot pause container {id}"));
                 return Err(CallError::Refused(format!(
