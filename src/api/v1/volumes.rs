@@ -105,8 +105,9 @@ pub(crate) async fn export(
     let view = context.read(/* stale */ true).await?;
     let volume = find_volume(&view, &name)?;
     if volume.has_task {
-        let message =
-            format!("Volume '{name}' is in use; stop it first with 'platformd stop {}'", volume.app);
+        let message = volume.unknown_user_note().unwrap_or_else(|| {
+            format!("Volume '{name}' is in use; stop it first with 'platformd stop {}'", volume.app)
+        });
         return Err(ApiError::new(StatusCode::CONFLICT, message));
     }
     let agent = Arc::clone(&volume_agent(&view, &volume.agent)?.info);

@@ -303,10 +303,11 @@ impl ClusterService {
         let all = view.persistent_volumes(None);
         let found: Vec<PersistentVolume> =
             names.iter().map(|name| find_among(&view, &all, name).cloned()).collect::<Result<_, _>>()?;
+        if let Some(note) = found.iter().find_map(PersistentVolume::unknown_user_note) {
+            return Err(ServiceError::Conflict(note));
+        }
         // The task of a deleted app is about to stop.
-        let is_used = |volume: &&PersistentVolume| {
-            volume.has_task && matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Unclaimed)
-        };
+        let is_used = |volume: &&PersistentVolume| volume.has_task && volume.status == VolumeStatus::InUse;
         if let Some(PersistentVolume { instance, app, .. }) = found.iter().find(is_used) {
             return Err(ServiceError::Conflict(format!(
                 "Volume {instance} is in use; stop, scale down or delete app '{app}' first"

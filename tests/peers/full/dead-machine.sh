@@ -81,7 +81,7 @@ wait_for 120 "the machine is back" is_whole
 quietly psql --host "198.51.100.$dead" -c "INSERT INTO coupons VALUES ('through the old machine')"
 expect "its port leads to the new database" "through the old machine" psql -tAc 'SELECT * FROM coupons'
 wait_for 30 "the old database has stopped" has_no_database "$dead"
-status_says "198.51.100.$dead.*is back with the replaced volume"
+wait_for 60 "status offers its volume" status_says "198.51.100.$dead.*is back with the replaced volume"
 expect_match "its files stay" "*PG_VERSION*" ls "$old_files/db-data"
 quietly platformd volumes purge "$(basename "$old_files")" --yes
 

@@ -235,6 +235,9 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
     let returned = given_up.into_iter().filter(|row| state.absence(agent, &row.instance).is_none());
     problems.extend(returned.take(NAMED_VOLUMES_MAX).filter_map(|row| {
         let (name, owner) = (row.instance.short(), row.instance.parse_app()?);
+        if row.has_unknown_task {
+            return Some(format!("is back, and is stopping the tasks that use the replaced volume {name} of {owner}"));
+        }
         Some(format!(
             "is back with the replaced volume {name} of {owner}, which may have newer data than the backup; save it with \
              'platformd volumes export {name} FILE', or delete it with 'platformd volumes purge {name}'"
