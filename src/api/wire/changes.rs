@@ -98,7 +98,9 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
         for spec in state.current(&it.app).map(|current| &current.spec).into_iter().chain(&it.spec) {
             hide_secrets(spec, &mut planned.fields);
         }
-        PlannedChange { replaces_instances: it.replaces_instances, secrets, ..planned }
+        let has_failed = state.apps.get(&it.app).is_some_and(|row| row.has_failed_run)
+            || state.app_instances(&it.app).any(|row| row.has_failed);
+        PlannedChange { replaces_instances: it.replaces_instances, has_failed, secrets, ..planned }
     });
     groups.chain(apps).collect()
 }
@@ -143,6 +145,7 @@ pub(crate) fn change(id: &str, before: Option<Value>, after: Option<Value>) -> P
         is_group: false,
         action,
         replaces_instances: false,
+        has_failed: false,
         fields,
         secrets: Vec::new(),
     }

@@ -24,11 +24,14 @@ const COLUMNS: &[Column<ReleaseInfo>] = &[
     column("WHEN", Width::WideOnly, |release, _| release.at.clone()),
     column("BY", Width::Shrinks, |release, _| release.author.clone().unwrap_or_default()),
     column("COMMIT", Width::Full, |release, _| release.commit.clone().unwrap_or_default()),
-    column("RESULT", Width::Full, |release, _| result(release).to_owned()),
+    column("RESULT", Width::Full, |release, _| match release.failed.as_slice() {
+        [] => result(release).to_owned(),
+        failed => format!("{}, {} failed", result(release), names(release, failed)),
+    }),
     column("RESTORABLE", Width::Full, |release, _| {
         if release.obstacle.is_none() { "yes" } else { "no" }.to_owned()
     }),
-    column("CHANGED", Width::Shrinks, |release, _| changed(release)),
+    column("CHANGED", Width::Shrinks, |release, _| names(release, &release.changed)),
     column("MESSAGE", Width::UnlessEmpty, |release, _| message(release)),
     column("WHY NOT RESTORABLE", Width::WideOnly, |release, _| release.obstacle.clone().unwrap_or_default()),
 ];
@@ -93,7 +96,12 @@ pub(crate) fn announce(release: &ReleaseInfo) -> Result<(), ExitError> {
         Some(target) => format!("restores release {target}, and changes"),
         None => "changes".to_owned(),
     };
-    let line = format!("Release {} of {} {what} {}", release.number, release.project, changed(release));
+    let line = format!(
+        "Release {} of {} {what} {}",
+        release.number,
+        release.project,
+        names(release, &release.changed)
+    );
     print(&(escape_line(&line) + "\n"))
 }
 
@@ -109,11 +117,11 @@ fn result(release: &ReleaseInfo) -> &'static str {
     }
 }
 
-fn changed(release: &ReleaseInfo) -> String {
+fn names(release: &ReleaseInfo, apps: &[AppId]) -> String {
     let prefix = format!("{}/", release.project);
-    let names = release.changed.iter().map(|app| app.as_str().strip_prefix(&prefix).unwrap_or(app.as_str()));
+    let names = apps.iter().map(|app| app.as_str().strip_prefix(&prefix).unwrap_or(app.as_str()));
     let named = join(names.take(NAMED_MAX), ", ");
-    match release.changed.len().saturating_sub(NAMED_MAX) {
+    match apps.len().saturating_sub(NAMED_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
     }

@@ -103,6 +103,9 @@ pub struct PlannedChange {
     pub is_group: bool,
     pub action: PlannedAction,
     pub replaces_instances: bool,
+    /// Whether the app's last run has failed, and is not repeated without a deployment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// Empty unless the action is an update.
     pub fields: Vec<FieldChange>,
     /// The names of the secrets and files that get another value.

@@ -49,6 +49,9 @@ pub struct ReleaseInfo {
     pub deployment_id: Option<String>,
     pub result: ReleaseResult,
     pub changed: Vec<AppId>,
+    /// For the current release: its apps that have failed and are not restarted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<AppId>,
     pub versions: BTreeMap<AppId, String>,
     /// Why it cannot be restored. `None` if it can.
     pub obstacle: Option<String>,

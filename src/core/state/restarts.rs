@@ -28,10 +28,12 @@ impl ClusterState {
     /// Whether an instance has failed for good, and its deployment goes on without it. A rollback would not help: it would
     /// only run the earlier version of a command again.
     pub fn has_tolerated_failure(&self, row: &InstanceRow) -> bool {
-        let rollout = || self.apps.get(&row.app)?.rollout.as_ref();
-        row.has_failed
-            && self.restart_policy(row).is_some()
-            && rollout().is_none_or(|rollout| rollout.ended_predecessor.is_some())
-            && !self.is_expected_to_serve(&row.app)
+        row.has_failed && self.restart_policy(row).is_some() && self.is_command(&row.app)
+    }
+
+    /// Whether the app neither serves nor replaces an instance that was running.
+    pub fn is_command(&self, app: &AppId) -> bool {
+        let rollout = self.apps.get(app).and_then(|row| row.rollout.as_ref());
+        rollout.is_none_or(|rollout| rollout.ended_predecessor.is_some()) && !self.is_expected_to_serve(app)
     }
 }

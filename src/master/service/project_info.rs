@@ -49,6 +49,10 @@ pub fn release_info(state: &ClusterState, project: &AppId, release: &Release) ->
         ReleaseOutcome::Succeeded if is_latest => ReleaseResult::Current,
         ReleaseOutcome::Succeeded => ReleaseResult::Superseded,
     };
+    let has_failed = |app: &&AppId| {
+        result == ReleaseResult::Current
+            && state.app_instances(app).any(|row| row.has_failed && !state.is_outdated(row))
+    };
     ReleaseInfo {
         project: project.to_string(),
         number: release.number,
@@ -60,6 +64,7 @@ pub fn release_info(state: &ClusterState, project: &AppId, release: &Release) ->
         deployment_id: release.deployment.as_ref().map(ToString::to_string),
         result,
         changed: release.changed.iter().cloned().collect(),
+        failed: release.apps.keys().filter(has_failed).cloned().collect(),
         versions: release.apps.iter().map(|(app, version)| (app.clone(), version.to_string())).collect(),
         obstacle: obstacle(state, release),
     }

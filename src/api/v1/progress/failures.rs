@@ -34,7 +34,8 @@ pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) ->
     let is_failing = rollout.failures > 0 || unhealthy_task(state, app, now).is_some();
     let is_up =
         state.app_instances(app).any(|row| row.is_ready() || (state.is_outdated(row) && state.serves(row)));
-    if !is_failing || is_up {
+    // A rollback would run the earlier version of a command again.
+    if !is_failing || is_up || state.is_command(app) {
         return None;
     }
     let mut message = format!(

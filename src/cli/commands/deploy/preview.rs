@@ -53,12 +53,14 @@ fn prefix(extra: &Extra) -> &'static str {
 }
 
 fn describe(change: &PlannedChange) -> Vec<String> {
+    let is_restart = change.replaces_instances && change.fields.is_empty() && change.secrets.is_empty();
     let what = match change.action {
         PlannedAction::Create => "would be created",
         PlannedAction::Delete => "would be deleted",
-        PlannedAction::Update
-            if change.replaces_instances && change.fields.is_empty() && change.secrets.is_empty() =>
-        {
+        PlannedAction::Update if is_restart && change.has_failed => {
+            "would run again, since its last run has failed"
+        }
+        PlannedAction::Update if is_restart => {
             "would get new instances, for a changed secret or file, or for a new version of an app that waits for it"
         }
         PlannedAction::Update if change.replaces_instances => "would be changed, and its instances replaced",

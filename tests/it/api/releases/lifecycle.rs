@@ -78,6 +78,12 @@ async fn runs_a_failed_command_as_often_as_restart_says_and_releases_the_rest() 
             assert_eq!(shop.run_with(&[("seed:1", 0), (&format!("seed:{tag}"), 1)]), [0, runs]);
             assert_eq!(shop.spec("web").image().unwrap(), format!("web:{tag}"));
             shop.expect("ps shop/seed", &["The last run of /shop/seed has failed"]).await;
+            shop.expect("releases shop", &["current, seed failed"]).await;
+            shop.expect(
+                "deploy . --dry-run",
+                &["/shop/seed: would run again, since its last run has failed"],
+            )
+            .await;
         }
     }
 }
