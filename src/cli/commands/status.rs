@@ -272,8 +272,19 @@ fn format_cluster(
     }
     // The leader lists these, too, unless there is none or it is of an earlier release.
     problems.retain(|problem| !status.problems.contains(problem));
-    let mut problems: Vec<String> =
-        problems.iter().chain(&status.problems).map(ToString::to_string).collect();
+    let repeats_kill = |problem: &Problem| {
+        problem.code == ProblemCode::AppRecovering
+            && status
+                .problems
+                .iter()
+                .any(|it| it.code == ProblemCode::AppOutOfMemory && it.subject == problem.subject)
+    };
+    let mut problems: Vec<String> = problems
+        .iter()
+        .chain(&status.problems)
+        .filter(|it| !repeats_kill(it))
+        .map(ToString::to_string)
+        .collect();
     problems.extend((status.problems_left_out > 0).then(|| format!("and {} more", status.problems_left_out)));
     lines.extend((!problems.is_empty()).then(|| "\nNeeds attention:".to_owned()));
     lines.extend(problems.into_iter().map(|problem| format!("  {}", escape_line(&problem))));

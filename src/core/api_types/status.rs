@@ -25,6 +25,9 @@ pub struct ClusterStatus {
     pub brake: Option<BrakeStatus>,
     pub totals: CpusAndMemory,
     pub used: CpusAndMemory,
+    /// The part of `used.cpus` that stands for services without a reservation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placeholder_cpus: Option<f64>,
     pub problems: Vec<Problem>,
     /// Agents, and failing, unhealthy or pending apps, that are beyond the limits of `problems`.
     pub problems_left_out: usize,

@@ -37,8 +37,9 @@ pub(super) fn describe_cluster(status: &ClusterStatus, measured: Option<Measured
         None => format!("{reserved} of {total} in use"),
     };
     let (ClusterStatus { used: reserved, totals, .. }, used) = (status, measured.unwrap_or_default());
+    let cpus = ((reserved.cpus - status.placeholder_cpus.unwrap_or(0.0)).max(0.0) * 1000.0).round() / 1000.0;
     [
-        format!("CPUs:         {}", describe(used.cpus, reserved.cpus, totals.cpus.to_string())),
+        format!("CPUs:         {}", describe(used.cpus, cpus, totals.cpus.to_string())),
         format!(
             "Memory:       {}",
             describe(used.mem.map(gib), gib(reserved.mem), format!("{} GiB", gib(totals.mem)))

@@ -109,6 +109,7 @@ fn status(
         apps: state.apps.len(),
         deployments: state.deployments.len(),
         brake: BrakeStatus::of(state),
+        placeholder_cpus: placeholder_cpus(state),
         ..ClusterStatus::default()
     };
     status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
@@ -142,6 +143,16 @@ fn status(
     status.problems.extend(other_problems(state, facts, local_time));
     status.problems.extend(notices::apps_on_one_host(state, ineligible_agents, facts.strategy, now));
     (status, left_out)
+}
+
+fn placeholder_cpus(state: &ClusterState) -> Option<f64> {
+    let services = state
+        .apps
+        .values()
+        .filter(|app| state.current(&app.id).is_some_and(|it| it.spec.has_placeholder_cpus()));
+    let tasks = services.flat_map(|app| state.app_instances(&app.id)).filter_map(|row| row.task.as_ref());
+    let counted = tasks.filter(|task| task.is_live() && task.unreachable_since.is_none());
+    counted.map(|task| task.resources.cpus).reduce(Scalar::plus).map(Scalar::to_f64)
 }
 
 /// Returns the codes of the agents that are not listed.

@@ -51,6 +51,7 @@ async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
         .record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, status)] }]);
     shop.settle(None);
     shop.expect("status shop/api", &["ran out of memory: killed"]).await;
+    assert_eq!(shop.expect("status", &[]).await.matches("killed").count(), 1);
     shop.change("update shop/api --mem 512", &[]).await;
     assert!(!shop.expect("status shop/api", &["512 MiB"]).await.contains("ran out of memory"));
 }
@@ -61,6 +62,7 @@ async fn status_shows_limits_instead_of_placeholders() {
     shop.expect("status shop/api", &["none reserved\nLimits:       0.5 CPUs, 128 MiB for each instance"])
         .await;
     shop.expect("status shop/web", &["none reserved\nLimits:       none"]).await;
+    shop.expect("status", &["CPUs:         0 of "]).await;
 }
 
 #[tokio::test]
