@@ -43,12 +43,12 @@ use crate::client::http::explain_code;
 use platformd_core::api_types::definitions::DeployRequest;
 use platformd_core::domain::container::parameter::needs_permission;
 use platformd_core::domain::{
-    Access, AccessRole, AppId, Architecture, ProjectDirectories, RunSpec, Violation, confinement, validate,
+    Access, AccessRole, AppId, Architecture, ProjectDirectories, RunSpec, SERVICE_LABEL, Violation,
+    confinement, validate,
 };
 use platformd_wire::app::{decode_app, warnings_about};
 
 const EXTENSION: &str = "x-platformd";
-const SERVICE_LABEL: &str = "compose.service";
 
 const SERVICES_MAX: usize = 256;
 /// Source: the limit of `POST /v1/definitions`.

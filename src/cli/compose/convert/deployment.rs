@@ -5,11 +5,8 @@ use serde_json::json;
 use super::EXTENSION;
 use super::draft::Draft;
 use super::field::Field;
-use platformd_core::domain::AccessRole;
 use platformd_core::domain::run_spec::lifecycle::REPLICAS_LABEL;
-
-/// Compose reserves nothing, and an app has to reserve something.
-const CPUS: f64 = 0.01;
+use platformd_core::domain::{AccessRole, PLACEHOLDER_CPUS};
 
 const SPREAD_WEIGHT: u32 = 50;
 
@@ -42,7 +39,11 @@ impl<'a> Draft<'a> {
         reservations.get("generic_resources").refuse_if_set("is not supported; use a constraint");
 
         let cpu_limit = limits.get("cpus").or(service.get("cpus"));
-        let cpus = reservations.get("cpus").cpus().unwrap_or(cpu_limit.cpus().unwrap_or(CPUS).min(CPUS));
+        let placeholder = PLACEHOLDER_CPUS.to_f64();
+        let cpus = reservations
+            .get("cpus")
+            .cpus()
+            .unwrap_or(cpu_limit.cpus().unwrap_or(placeholder).min(placeholder));
         self.set("/cpus", cpus, reservations.get("cpus"));
         cpu_limit.cpus().into_iter().for_each(|cpus| self.set("/resourceLimits/cpus", cpus, cpu_limit));
 

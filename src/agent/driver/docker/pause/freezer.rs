@@ -25,7 +25,7 @@ impl Freezer {
         let id = Some(container.to_owned()).filter(|id| id.len() == ID_CHARS)?;
         let of_process =
             move |pid: i32| Self::parse(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, &id);
-        env::blocking(move || all_pids().into_iter().find_map(of_process)).await
+        env::blocking(move || all_pids().find_map(of_process)).await
     }
 
     /// A container may have cgroups of its own below the one that Docker freezes.
