@@ -298,8 +298,9 @@ impl EventLoop {
                     self.report_machine();
                     self.list_volumes();
                     let outbox = self.outbox.as_ref().filter(|_| self.core.can_send(Level::MEASUREMENTS));
-                    self.reporter =
-                        outbox.map(|outbox| Reporter::start(self.measurement_sources.clone(), outbox));
+                    let (sources, with_machine) =
+                        (self.measurement_sources.clone(), self.core.can_send(Level::V0_4));
+                    self.reporter = outbox.map(|outbox| Reporter::start(sources, outbox, with_machine));
                 }
             }
             ConnectionEvent::Removed(fence) => self.handle(Input::AgentRemoved(fence)).await,

@@ -10,3 +10,5 @@ pub mod resources;
 pub(super) mod sock_diag;
 #[cfg(not(feature = "sim"))]
 pub(super) mod task_processes;
+#[cfg(not(feature = "sim"))]
+pub mod usage;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -45,11 +46,16 @@ impl Drop for Reporter {
 }
 
 impl Reporter {
-    pub(super) fn start(sources: MeasurementSources, outbox: &mpsc::Sender<FromAgent>) -> Self {
+    pub(super) fn start(
+        sources: MeasurementSources,
+        outbox: &mpsc::Sender<FromAgent>,
+        with_machine: bool,
+    ) -> Self {
         let (sender, plan) = watch::channel(MeasurementPlan::default());
         let stream = ReportStream { plan, outbox: outbox.downgrade(), was_empty: true };
         let running = env::spawn(async move {
             tokio::join!(
+                OptionFuture::from(with_machine.then(|| report_machine(&sources, stream.clone()))),
                 report_usage(&sources, stream.clone()),
                 report_requests(&sources, stream.clone()),
                 report_watched_cpus(&sources, stream.clone()),
@@ -116,6 +122,18 @@ async fn sample_tasks(
         }
     }
     samples
+}
+
+async fn report_machine(sources: &MeasurementSources, mut stream: ReportStream) {
+    let mut changes = sources.view.machine_usage.subscribe();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let latest = changes.borrow_and_update().clone();
+        if let Some(usage) = latest {
+            stream.send(MeasurementReport::Machine(usage));
+            sleep(stream.interval()).await;
+        }
+    }
 }
 
 async fn report_usage(sources: &MeasurementSources, mut stream: ReportStream) {

@@ -10,6 +10,7 @@ use super::core::record::TaskRecord;
 use super::driver::TaskHandle;
 use super::volume_holds::{VolumeHolds, uses_volume};
 use platformd_base::telemetry::{Samples, metrics};
+use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{FileContent, InstanceId, TaskId, TaskState};
 use platformd_core::protocol::Fence;
 
@@ -31,6 +32,7 @@ pub struct AgentView {
     pub(super) log_sink: watch::Sender<Option<Option<FileContent>>>,
     /// Why no output reaches the log sink.
     pub(super) log_sink_problem: watch::Sender<Option<String>>,
+    pub machine_usage: watch::Sender<Option<Arc<MachineUsage>>>,
     refusal: RwLock<Option<String>>,
 }
 

@@ -67,6 +67,7 @@ pub fn start(
     let (view, executor_host) = (agent.view(), agent.executor_host());
     let sampled = Arc::clone(&view);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
+    registry.add_source(super::metrics::machine::source(view.machine_usage.subscribe()));
     let (shutdown, supervisor) = (CancellationToken::new(), Supervisor::default());
     let running = supervisor.spawn("event loop", agent.run(shutdown.clone()));
     Ok(RunningAgent {
@@ -83,6 +84,19 @@ pub fn start(
 }
 
 impl RunningAgent {
+    /// Measures the machine until this agent stops.
+    #[cfg(not(feature = "sim"))]
+    pub(super) fn start_monitor(&self, data_dir: &std::path::Path, warning_percent: u8) {
+        let monitor = crate::agent::host::usage::UsageMonitor {
+            data_dir: data_dir.to_owned(),
+            driver: Some(Arc::clone(&self.driver)),
+            warning_percent,
+            latest: self.view.machine_usage.clone(),
+        };
+        self.supervisor
+            .spawn("usage monitor", self.shutdown.clone().run_until_cancelled_owned(monitor.run()));
+    }
+
     /// Stops the agent. Its tasks keep running unless `stop_tasks_on_shutdown` is set.
     pub async fn stop(self) {
         self.shutdown.cancel();

@@ -353,7 +353,10 @@ async fn start_masters(
         };
         let hosts = api::AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into());
         match master::start_for_hosts(config, hosts, Arc::new(SystemClock)).await {
-            Ok(master) => running.push(master),
+            Ok(master) => {
+                master.start_monitor(settings.disk_warning);
+                running.push(master);
+            }
             Err(error) => {
                 stop_all(Vec::new(), running).await;
                 return Err(error.into_exit());

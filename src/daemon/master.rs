@@ -18,6 +18,7 @@ use super::{Supervisor, adapters, metrics};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits, MasterServices};
 use crate::dispatcher::Dispatcher;
+use crate::domain::machine_usage::MachineUsage;
 use crate::domain::{DatacenterName, Strategy, Timestamp};
 use crate::endpoints::{AppHosts, SharedCatalog};
 use crate::env::Clock;
@@ -77,6 +78,7 @@ pub struct RunningMaster {
     pub service: Arc<ClusterService>,
     pub catalog: Arc<SharedCatalog>,
     pub supervisor: Supervisor,
+    pub machine_usage: watch::Sender<Option<Arc<MachineUsage>>>,
     raft: RaftHandle,
     raft_runtime: Option<Handle>,
     shutdown: CancellationToken,
@@ -135,12 +137,18 @@ pub async fn start_for_hosts(
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| metrics::cluster::leader_metrics(&stats, samples)));
+    let machine_usage = watch::Sender::default();
+    registry.add_source(metrics::machine::source(machine_usage.subscribe()));
     let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
     #[cfg(not(feature = "sim"))]
     {
         let (own, has_own_certificate) = (Arc::clone(&config.own_settings), config.has_own_certificate);
-        let reporter =
-            super::master_report::MasterReporter { membership: raft.membership(), own, has_own_certificate };
+        let reporter = super::master_report::MasterReporter {
+            membership: raft.membership(),
+            own,
+            has_own_certificate,
+            usage: machine_usage.subscribe(),
+        };
         reporter.publish(&[]);
         let reporting = shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)));
         supervisor.spawn("checks of settings", reporting);
@@ -250,6 +258,7 @@ pub async fn start_for_hosts(
         service,
         catalog,
         supervisor,
+        machine_usage,
         raft,
         raft_runtime,
         shutdown,
@@ -291,6 +300,16 @@ fn add_state_metrics(
 }
 
 impl RunningMaster {
+    /// Measures the machine until this master stops.
+    #[cfg(not(feature = "sim"))]
+    pub(super) fn start_monitor(&self, warning_percent: u8) {
+        let (data_dir, latest) = (self.data_dir.clone(), self.machine_usage.clone());
+        let monitor =
+            crate::agent::host::usage::UsageMonitor { data_dir, driver: None, warning_percent, latest };
+        self.supervisor
+            .spawn("usage monitor", self.shutdown.clone().run_until_cancelled_owned(monitor.run()));
+    }
+
     /// Keeps the copy of the authority's certificate, and `own`, up to date until this master stops.
     #[cfg(not(feature = "sim"))]
     pub(super) fn start_certificates(&self, own: Option<super::authority::OwnCertificate>) {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{Access, access};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::AuditLog;
+use crate::domain::machine_usage::MachineUsage;
 use crate::domain::{MachineReport, MasterReport, Setting};
 use crate::env;
 use crate::raft::Membership;
@@ -26,6 +28,7 @@ pub(super) struct MasterReporter {
     pub(super) membership: Membership,
     pub(super) own: Arc<OwnSettings>,
     pub(super) has_own_certificate: bool,
+    pub(super) usage: watch::Receiver<Option<Arc<MachineUsage>>>,
 }
 
 impl MasterReporter {
@@ -39,6 +42,7 @@ impl MasterReporter {
             machine,
             own_settings: own.collect(),
             has_own_certificate,
+            usage: self.usage.borrow().clone(),
         });
     }
 
@@ -65,6 +69,8 @@ impl MasterReporter {
             let next = Instant::now() + if problems.is_empty() { CHECK_INTERVAL } else { RETRY_INTERVAL };
             while Instant::now() < next && store.snapshot().settings.changes_since(&checked).is_empty() {
                 sleep(POLL_INTERVAL).await;
+                // With the latest usage.
+                self.publish(&problems);
             }
         }
     }

@@ -225,6 +225,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         "master listening"
     );
     running.start_certificates(ports.certificate);
+    running.start_monitor(settings.disk_warning);
     let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
     let ended = tokio::select! {
             () = stop.requested() => Ok(()),
@@ -337,6 +338,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let proxy = proxy.map(RunningProxy::start);
     let http_shutdown = CancellationToken::new();
     running.supervisor.spawn("port scanner", http_shutdown.clone().run_until_cancelled_owned(scanner.run()));
+    running.start_monitor(&settings.data_dir, settings.disk_warning);
     runtimes::start_log_sink(&running, settings.log_sink, agent_name, http_shutdown.clone());
     let server = runtimes::serve(
         &running,

@@ -65,6 +65,8 @@ pub struct AgentSettings {
     pub is_for_masters_only: bool,
     /// The names in `--http-hosts` and `--http`.
     pub http_hosts: Vec<String>,
+    /// In percent.
+    pub disk_warning: u8,
     pub log: LogSettings,
 }
 
@@ -124,7 +126,11 @@ impl AgentSettings {
             secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket,
-            image_gc_percent: image_gc_percent(flags.image_gc_threshold)?,
+            image_gc_percent: values::percent(
+                "--image-gc-threshold",
+                flags.image_gc_threshold,
+                IMAGE_GC_PERCENT,
+            )?,
             volume_retention: volume_retention(flags.volume_retention)?,
             log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
             log_sink: flags.log_sink.map(log_sink).transpose()?,
@@ -137,6 +143,7 @@ impl AgentSettings {
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
             is_for_masters_only,
+            disk_warning: values::disk_warning(flags.disk_warning)?,
             log: values::log(flags.log, flags.log_format.as_deref())?,
             masters,
         })
@@ -150,13 +157,6 @@ pub(super) fn volume_retention(text: Option<String>) -> Result<Duration, BadSett
 fn peer_port(given: u32) -> Result<u16, BadSetting> {
     let port = u16::try_from(given).ok().filter(|port| *port != 0);
     port.ok_or_else(|| BadSetting::new("--peer-port", given.to_string(), "expected a port from 1 to 65535"))
-}
-
-fn image_gc_percent(given: Option<u32>) -> Result<u8, BadSetting> {
-    let Some(given) = given else { return Ok(IMAGE_GC_PERCENT) };
-    let invalid =
-        || BadSetting::new("--image-gc-threshold", given.to_string(), "expected a percentage from 0 to 100");
-    u8::try_from(given).ok().filter(|percent| *percent <= 100).ok_or_else(invalid)
 }
 
 fn hostname(raw: String) -> Result<String, BadSetting> {

@@ -52,6 +52,8 @@ pub struct DevSettings {
     pub data_dir: PathBuf,
     /// Whether to delete the state of earlier runs.
     pub fresh: bool,
+    /// In percent.
+    pub disk_warning: u8,
     pub log: LogSettings,
 }
 
@@ -114,6 +116,7 @@ impl DevSettings {
             attributes: machine::attributes(flags.attributes)?,
             data_dir: values::data_dir(flags.data_dir, ".platformd"),
             fresh: flags.fresh.unwrap_or(false),
+            disk_warning: values::disk_warning(flags.disk_warning)?,
             log: values::log(
                 flags.log.or_else(|| Some(DEFAULT_FILTER.to_owned())),
                 flags.log_format.as_deref(),

@@ -140,6 +140,9 @@ flags! {
         /// Range of the service ports that apps get if they name none [default: 10000-20000]
         #[arg(long, env = "PLATFORMD_SERVICE_PORTS", value_name = "FIRST-LAST")]
         pub service_ports: Option<String>,
+        /// Percentage of a disk's space or inodes from which 'platformd status' warns; 100 never does [default: 85]
+        #[arg(long, env = "PLATFORMD_DISK_WARNING", value_name = "PERCENT")]
+        pub disk_warning: Option<u32>,
         /// Log filter, as in RUST_LOG [default: info,openraft=error]
         #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
         pub log: Option<String>,
@@ -243,6 +246,9 @@ flags! {
         #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
               default_missing_value = "true", value_parser = BoolishValueParser::new())]
         pub insecure: Option<bool>,
+        /// Percentage of a disk's space or inodes from which 'platformd status' warns; 100 never does [default: 85]
+        #[arg(long, env = "PLATFORMD_DISK_WARNING", value_name = "PERCENT")]
+        pub disk_warning: Option<u32>,
         /// Log filter, as in RUST_LOG [default: info,openraft=error]
         #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
         pub log: Option<String>,
@@ -319,6 +325,9 @@ flags! {
         #[arg(long, env = "PLATFORMD_FRESH", value_name = "BOOL", num_args = 0..=1, require_equals = true,
               default_missing_value = "true", value_parser = BoolishValueParser::new())]
         pub fresh: Option<bool>,
+        /// Percentage of a disk's space or inodes from which 'platformd status' warns; 100 never does [default: 85]
+        #[arg(long, env = "PLATFORMD_DISK_WARNING", value_name = "PERCENT")]
+        pub disk_warning: Option<u32>,
         /// Log filter, as in RUST_LOG [default: warn,openraft=error]
         #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
         pub log: Option<String>,

@@ -56,6 +56,8 @@ pub struct MasterSettings {
     pub placement_strategy: Strategy,
     /// First and last service port that is assigned while this master is the leader.
     pub service_ports: (u16, u16),
+    /// In percent.
+    pub disk_warning: u8,
     pub log: LogSettings,
 }
 
@@ -166,6 +168,7 @@ impl MasterSettings {
             dns: dns::dns(flags.dns, flags.dns_ttl)?,
             placement_strategy: strategy(flags.placement_strategy.as_deref())?,
             service_ports: super::ingress::service_ports(flags.service_ports.as_deref())?,
+            disk_warning: values::disk_warning(flags.disk_warning)?,
             log: values::log(flags.log, flags.log_format.as_deref())?,
         })
     }

@@ -144,3 +144,13 @@ impl Exposure {
         Err(BadSetting::new(flag, address.as_str(), problem))
     }
 }
+
+pub(super) fn percent(flag: &'static str, given: Option<u32>, default: u8) -> Result<u8, BadSetting> {
+    let Some(given) = given else { return Ok(default) };
+    let invalid = || BadSetting::new(flag, given.to_string(), "expected a percentage from 0 to 100");
+    u8::try_from(given).ok().filter(|percent| *percent <= 100).ok_or_else(invalid)
+}
+
+pub(super) fn disk_warning(given: Option<u32>) -> Result<u8, BadSetting> {
+    percent("--disk-warning", given, crate::domain::machine_usage::DISK_WARNING_PERCENT)
+}

@@ -167,6 +167,8 @@ pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
     command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
     if env!("CARGO_CRATE_NAME") == "it" {
         command.env("PLATFORMD_DNS", "off");
+        // The disk of the machine that runs the tests may be nearly full.
+        command.env("PLATFORMD_DISK_WARNING", "100");
     }
     command
 }

@@ -6,6 +6,8 @@ pids=()
 # Keeps the developer's logins away from the scripts.
 export XDG_CONFIG_HOME=$dir/.config
 unset PLATFORMD_TOKEN PLATFORMD_CONTEXT
+# The disk of this machine may be nearly full.
+export PLATFORMD_DISK_WARNING=100
 PATH=$PATH:/usr/sbin:/sbin
 stop() {
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done

@@ -100,6 +100,9 @@ pub trait ImageStore: Send + Sync + 'static {
     /// Pulls nothing. An image that the runtime does not have declares nothing.
     fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>>;
 
+    /// Where the runtime stores images and containers.
+    fn root_dir(&self) -> BoxFuture<'_, Option<PathBuf>>;
+
     /// The reason for disk pressure on the runtime's disk, if any.
     fn check_disk(&self) -> BoxFuture<'_, Option<String>>;
 

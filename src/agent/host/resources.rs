@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use platformd_core::domain::machine_usage::Capacity;
 use platformd_core::domain::{PortRanges, Resources, Scalar};
 
 /// Memory reserved for the system, in MiB.
@@ -51,9 +52,16 @@ pub fn boot_id() -> io::Result<String> {
 /// Whether less than 20 % of the machine's memory is available. It then takes 22 % to recover, because each change is an
 /// entry of the log.
 pub(crate) fn is_low_on_memory(was_low: bool) -> bool {
+    let memory = memory();
+    memory.free * 100 < memory.total() * if was_low { 22 } else { 20 }
+}
+
+/// In bytes.
+pub(super) fn memory() -> Capacity {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let amounts = meminfo(&text, "MemAvailable:").zip(meminfo(&text, "MemTotal:"));
-    amounts.is_some_and(|(available, total)| available * 100 < total * if was_low { 22 } else { 20 })
+    let [free, total] =
+        ["MemAvailable:", "MemTotal:"].map(|key| meminfo(&text, key).unwrap_or(0) * BYTES_PER_MIB);
+    Capacity { used: total.saturating_sub(free), free }
 }
 
 fn detection_error(what: &str, example: &str, reason: &str) -> io::Error {

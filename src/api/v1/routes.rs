@@ -451,6 +451,9 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app")
             .ok("UsageHistory"),
+        route("GET /v1/usage/machines", View, usage::list_machines, "Show the memory and disks of machines")
+            .scoped(Filtered)
+            .ok("MachineList"),
         route(
             "GET /v1/versions",
             View,

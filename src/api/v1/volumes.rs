@@ -68,7 +68,12 @@ pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result
     let work = move || {
         let project = app.as_ref().filter(|app| view.level() >= Level::V0_4 && !view.apps.contains(*app));
         let directories = project.map(|project| view.directories_of_project(project));
-        VolumeList { directories, ..VolumeList::of(&view, &view.persistent_volumes(app.as_ref())) }
+        let mut list = VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
+        let usage = super::usage::of_agents(&context);
+        for volume in &mut list.volumes {
+            volume.measured_bytes = usage.get(&volume.agent).and_then(|it| it.volume_bytes(&volume.id));
+        }
+        VolumeList { directories, ..list }
     };
     Ok(Json(blocking(work).await).into_response())
 }

@@ -211,6 +211,11 @@ metrics! {
     UNACKNOWLEDGED = "platformd_agent_updates_unacknowledged" Gauge Count Agent []
         "Status updates not yet acknowledged by the leader";
     HELD_PORTS = "platformd_agent_held_ports" Gauge Count Agent [] "Task ports of this agent that are in use by other processes";
+    MACHINE_MEMORY = "platformd_machine_memory_bytes" Gauge Bytes Both ["state"] "Memory of the machine that is `used` or `free`";
+    DISK_SPACE = "platformd_disk_space_bytes" Gauge Bytes Both ["directory", "state"]
+        "Space that is `used` or `free` on the disk of the directory `master`, `agent`, `volumes` or `docker`";
+    DISK_INODES = "platformd_disk_inodes" Gauge Count Both ["directory", "state"] "The same for inodes";
+    VOLUME_SIZE = "platformd_agent_volume_bytes" Gauge Bytes Agent ["app", "volume"] "Space that a volume takes on the disk";
     DISK_PRESSURE = "platformd_agent_disk_pressure" Gauge Count Agent []
         "1 while this agent accepts no new tasks because its disk is full or nearly full, else 0";
     CLOSED_SERVICE_PORTS = "platformd_agent_closed_service_ports" Gauge Count Agent []

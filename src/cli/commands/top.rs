@@ -1,21 +1,24 @@
 //! `platformd top`: CPUs and memory that apps, agents and instances use at the moment, and the requests that apps get.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::ExitError;
-use crate::apps::{self, parse_name};
+use crate::apps;
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::short_id;
+use crate::groups::{self, Named};
 use crate::output::lists::{OutputFormat, mebibytes, mebibytes_of};
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};
 use crate::output::{now, print, print_bytes};
-use platformd_core::api_types::usage::{Traffic, Usage, UsageRow};
+use platformd_core::api_types::usage::{DiskInfo, MachineInfo, Traffic, Usage, UsageRow, VolumeSize};
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::Timestamp;
+use platformd_core::domain::machine_usage::Capacity;
+use platformd_core::domain::{AppId, Timestamp, format_size};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,6 +50,32 @@ const INSTANCE_COLUMNS: &[Column<UsageRow>] = &[
     column("CPU", Width::Full, cpus),
     column("MEM", Width::Full, memory),
 ];
+
+/// A machine has a row for each of its disks.
+struct DiskRow {
+    machine: String,
+    memory: Capacity,
+    disk: DiskInfo,
+}
+
+const DISK_COLUMNS: &[Column<DiskRow>] = &[
+    column("MACHINE", Width::Shrinks, |row, _| row.machine.clone()),
+    column("MEM", Width::Full, |row, _| format_capacity(row.memory)),
+    column("DISK", Width::Full, |row, _| format_capacity(row.disk.bytes)),
+    column("INODES", Width::Full, |row, _| format!("{}%", row.disk.inodes.percent())),
+    column("DISK OF", Width::Shrinks, |row, _| row.disk.path.clone()),
+];
+
+const VOLUME_COLUMNS: &[Column<(String, VolumeSize)>] = &[
+    column("VOLUME", Width::Full, |(_, volume), _| volume.id.short().to_owned()),
+    column("APP", Width::Shrinks, |(_, volume), _| volume.app.to_string()),
+    column("MACHINE", Width::Shrinks, |(machine, _), _| machine.clone()),
+    column("SIZE", Width::Full, |(_, volume), _| format_size(volume.bytes)),
+];
+
+fn format_capacity(bytes: Capacity) -> String {
+    format!("{}% of {}", bytes.percent(), format_size(bytes.total()))
+}
 
 fn cpus(row: &UsageRow, _: Timestamp) -> String {
     let round = |cpus: f64| (cpus * 100.0).round() / 100.0;
@@ -93,16 +122,22 @@ pub(crate) async fn top(
     format: OutputFormat,
 ) -> Result<(), ExitError> {
     let mut path = "/v1/usage".to_owned();
-    if let Some(app) = app {
-        let id = match super::frameworks::find_unless_app(master, app).await? {
-            Some(details) => details.framework.owner,
-            None => apps::find(master, &parse_name(app)?).await?.id,
-        };
-        path.push_str(&format!("?app={id}"));
+    let mut group = None;
+    if let Some(name) = app {
+        match super::frameworks::find_unless_app(master, name).await? {
+            Some(details) => path.push_str(&format!("?app={}", details.framework.owner)),
+            None => match groups::resolve(master, name).await? {
+                Named::App(app) => path.push_str(&format!("?app={}", apps::find(master, &app).await?.id)),
+                Named::Group(found) => group = Some(found.id),
+            },
+        }
     }
     loop {
         let screen = Screen::stdout();
-        let response: Json = get(master, &path).await?;
+        let mut response: Json = get(master, &path).await?;
+        if let Some(group) = &group {
+            response = Json::of(&of_group(response.decode(master)?, group));
+        }
         if format == OutputFormat::Json {
             return response.print();
         }
@@ -113,6 +148,38 @@ pub(crate) async fn top(
         print_bytes(format!("\x1b[H\x1b[J{}\n", screen.escape(&lines.join("\n"))).as_bytes())?;
         sleep(REFRESH_INTERVAL).await;
     }
+}
+
+/// Keeps the apps of a group, and the machines that have its volumes.
+fn of_group(mut usage: Usage, group: &AppId) -> Usage {
+    usage.agents.clear();
+    usage.apps.retain(|app| apps::is_in_group(&app.name, group));
+    usage.machines.retain_mut(|machine| {
+        machine.volumes.retain(|it| it.app == *group || apps::is_in_group(it.app.as_str(), group));
+        !machine.volumes.is_empty()
+    });
+    usage
+}
+
+/// The fullest disks and the largest volumes come first.
+fn format_machines(machines: &[MachineInfo], format: OutputFormat, screen: &Screen) -> String {
+    let (mut disks, mut volumes) = (Vec::new(), Vec::new());
+    for machine in machines {
+        let row = |disk: &DiskInfo| DiskRow {
+            machine: machine.name.clone(),
+            memory: machine.memory_bytes,
+            disk: disk.clone(),
+        };
+        disks.extend(machine.disks.iter().map(row));
+        volumes.extend(machine.volumes.iter().map(|volume| (machine.name.clone(), volume.clone())));
+    }
+    disks.order_by_key(|row| Reverse(row.disk.bytes.percent()));
+    volumes.order_by_key(|(_, volume)| Reverse(volume.bytes));
+    let tables = [
+        (!disks.is_empty()).then(|| format_table(&disks, DISK_COLUMNS, now(), format, screen)),
+        (!volumes.is_empty()).then(|| format_table(&volumes, VOLUME_COLUMNS, now(), format, screen)),
+    ];
+    tables.into_iter().flatten().map(|table| format!("\n{table}")).collect()
 }
 
 /// Rows are sorted by CPU usage, highest first.
@@ -131,8 +198,10 @@ fn format_tables(usage: &Usage, format: OutputFormat, screen: &Screen) -> String
     let mut output = match &usage.instances {
         Some(instances) if has_traffic => format!("{apps}\n{}", table(instances, INSTANCE_COLUMNS)),
         Some(instances) => table(instances, INSTANCE_COLUMNS),
+        None if usage.agents.is_empty() && !usage.apps.is_empty() => apps,
         None => format!("{}\n{apps}", table(&usage.agents, AGENT_COLUMNS)),
     };
+    output.push_str(&format_machines(&usage.machines, format, screen));
     output.extend(usage.unavailable.iter().map(|agent| format!("\nagent {}: {}", agent.name, agent.reason)));
     output
 }

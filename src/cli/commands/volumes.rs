@@ -206,7 +206,9 @@ const COLUMNS: &[Column<VolumeInfo>] = &[
     column("HOST", Width::Shrinks, |volume, _| volume.hostname.clone()),
     column("STATUS", Width::Full, |volume, _| volume.status.as_str().to_owned()),
     column("RESERVED", Width::Full, |volume, _| volume.reserved_bytes.map(format_size).unwrap_or_default()),
-    column("USED", Width::Full, |volume, _| volume.used_bytes.map(format_size).unwrap_or_default()),
+    column("USED", Width::Full, |volume, _| {
+        volume.used_bytes.or(volume.measured_bytes).map(format_size).unwrap_or_default()
+    }),
     column("EXPIRES", Width::Full, |volume, now| {
         let at = volume.expires_at.as_deref().and_then(Timestamp::parse);
         at.map(|at| format!("in {}", rounded_to_nearest(at.since(now)))).unwrap_or_default()

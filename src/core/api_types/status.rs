@@ -184,6 +184,8 @@ problem_codes! {
     /// A reachable master lacks log entries that are some seconds old.
     MasterLagging = "master_lagging",
     MasterDiskFull = "master_disk_full",
+    /// A disk of a master or an agent has reached its `--disk-warning`.
+    DiskFilling = "disk_filling",
     ClockSkew = "clock_skew",
     /// The latest run of a job has failed.
     JobFailing = "job_failing",

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::domain::machine_usage::Capacity;
+use crate::domain::{AgentId, AppId, InstanceId};
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Usage {
@@ -11,6 +14,44 @@ pub struct Usage {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instances: Option<Vec<UsageRow>>,
     pub unavailable: Vec<UnavailableAgent>,
+    /// Not for one app.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineInfo>,
+}
+
+/// `GET /v1/usage/machines`
+#[derive(Debug, Serialize)]
+pub struct MachineList {
+    pub machines: Vec<MachineInfo>,
+}
+
+/// What all programs of a machine use, not only tasks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MachineInfo {
+    /// The host name of its agent, or else the address of its master.
+    pub name: String,
+    pub agents: Vec<AgentId>,
+    pub memory_bytes: Capacity,
+    pub disks: Vec<DiskInfo>,
+    pub volumes: Vec<VolumeSize>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DiskInfo {
+    /// A directory on it.
+    pub path: String,
+    pub bytes: Capacity,
+    pub inodes: Capacity,
+    pub is_filling: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeSize {
+    pub id: InstanceId,
+    pub app: AppId,
+    pub bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -28,6 +28,9 @@ pub struct VolumeInfo {
     pub reserved_bytes: Option<u64>,
     /// `None` while a task uses the volume.
     pub used_bytes: Option<u64>,
+    /// A recent size, also while a task uses the volume. Only the leader's list has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_bytes: Option<u64>,
     /// The names at its top. Empty while a task uses the volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,

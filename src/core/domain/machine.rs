@@ -1,6 +1,7 @@
 //! What masters and agents report about their machines.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,7 @@ use super::agent_conditions::CONDITION_CHARS_MAX;
 use super::agent_limits::NAME_BYTES_MAX;
 use super::image_volume::{IMAGE_VOLUMES_MAX, ImageVolume};
 use super::machine_ports::MachinePorts;
+use super::machine_usage::MachineUsage;
 use super::{Setting, condition_message};
 
 /// More than any release has.
@@ -69,4 +71,6 @@ pub struct MasterReport {
     pub own_settings: BTreeMap<String, String>,
     /// Whether its API has a certificate from `--tls-cert`.
     pub has_own_certificate: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Arc<MachineUsage>>,
 }

@@ -38,6 +38,7 @@ pub mod like;
 mod log_sink;
 mod machine;
 pub mod machine_ports;
+pub mod machine_usage;
 pub mod offer;
 pub mod owner;
 mod password_file;

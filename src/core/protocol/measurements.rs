@@ -4,11 +4,13 @@
 //! Of consecutive empty reports of a kind only the first is sent, and no report is sent again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{DURATION_BOUNDS_MICROS, DurationHistogram, RequestResult};
+use crate::domain::machine_usage::MachineUsage;
 use crate::domain::{AppId, ErrorRate, Scalar, TaskId};
 
 /// The shortest and the longest interval of the reports about all apps.
@@ -74,6 +76,8 @@ pub enum MeasurementReport {
     TaskCpus(Vec<(TaskId, Scalar)>),
     /// The requests that the proxy has sent to the tasks of watched apps since the previous report. Each attempt counts.
     TaskRequests(Vec<(TaskId, ErrorRate)>),
+    /// From [`Level::V0_4`](crate::domain::Level::V0_4) on.
+    Machine(Arc<MachineUsage>),
 }
 
 impl MeasurementReport {
@@ -83,6 +87,7 @@ impl MeasurementReport {
             Self::Requests { apps, .. } => apps.is_empty(),
             Self::TaskCpus(tasks) => tasks.is_empty(),
             Self::TaskRequests(tasks) => tasks.is_empty(),
+            Self::Machine(_) => false,
         }
     }
 }

@@ -31,6 +31,7 @@ impl VolumeInfo {
             status: volume.status,
             reserved_bytes: volume.reserved.map(|size| size.thousandths().saturating_mul(1 << 20) / 1000),
             used_bytes: volume.content.as_ref().map(|content| content.bytes),
+            measured_bytes: None,
             directories: volume.content.iter().flat_map(|content| content.paths.clone()).collect(),
             expires_at: volume.expires_at.map(|at| at.to_string()),
             backup: BackupStatus::of_volume(state, volume, state.now),

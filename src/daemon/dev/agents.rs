@@ -87,6 +87,7 @@ async fn start_agent(
     let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))
         .map_err(IntoExit::into_exit)?;
     let shutdown = CancellationToken::new();
+    running.start_monitor(&data_dir, settings.disk_warning);
     runtimes::start_log_sink(&running, settings.log_sink.clone(), hostname, shutdown.clone());
     let access = (
         crate::api::AgentClients::Anybody,

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use self::series::AllSeries;
 pub use self::series::{AppTotals, HISTORY, Point, Rates, STEP};
 use self::watched::WatchedApps;
+use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AppId, AutoscaleStatus, ErrorRate, Load, VersionErrorRates};
 use platformd_core::protocol::{
     MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
@@ -38,6 +39,7 @@ pub struct Measurements {
     series: Mutex<AllSeries>,
     /// Locked before `series` where both are needed.
     watched: Mutex<WatchedApps>,
+    machines: Mutex<BTreeMap<AgentId, Arc<MachineUsage>>>,
     autoscaling: Mutex<BTreeMap<AppId, AutoscaleStatus>>,
 }
 
@@ -65,6 +67,9 @@ impl Measurements {
             MeasurementReport::Requests { millis, apps } => {
                 lock(&self.series).record_requests(agent, millis, &apps, state, now);
             }
+            MeasurementReport::Machine(usage) => {
+                lock(&self.machines).extend(usage.is_within_limits().then(|| (agent.clone(), usage)));
+            }
             MeasurementReport::TaskCpus(tasks) => lock(&self.watched).record_cpus(agent, &tasks, state, now),
             MeasurementReport::TaskRequests(tasks) => {
                 lock(&self.watched).record_requests(agent, &tasks, state, now);
@@ -90,6 +95,7 @@ impl Measurements {
     /// Adds a point to the history of each app, and drops what is outdated. Call it once per [`STEP`].
     pub fn end_step(&self, state: &ClusterState, now: Instant) {
         lock(&self.series).end_step(state, now);
+        lock(&self.machines).retain(|agent, _| state.agents.contains(agent));
         let interval = report_interval(state.agents.len(), state.instances.len());
         self.change_plan(|plan| MeasurementPlan { interval, watched: plan.watched.clone() });
     }
@@ -108,6 +114,11 @@ impl Measurements {
     /// The points of the last [`HISTORY`], oldest first; without `app` those of the whole cluster.
     pub fn history(&self, app: Option<&AppId>, now: Instant) -> Vec<Point> {
         lock(&self.series).history(app, now)
+    }
+
+    /// The latest report of each agent.
+    pub fn machines(&self) -> BTreeMap<AgentId, Arc<MachineUsage>> {
+        lock(&self.machines).clone()
     }
 
     /// Of each app that was ever measured.

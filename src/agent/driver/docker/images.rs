@@ -80,10 +80,7 @@ impl Images {
 
     /// `None` if the engine's directory is not visible, as when the engine runs in a virtual machine.
     async fn disk(&self) -> Option<Disk> {
-        if self.root_dir.get().is_none() {
-            let _set_by_other_call = self.root_dir.set(self.engine.root_dir().await?);
-        }
-        let root_dir = self.root_dir.get()?.clone();
+        let root_dir = self.root_dir().await?;
         env::blocking(move || {
             let stat = rustix::fs::statvfs(&root_dir).ok().filter(|stat| stat.f_blocks > 0)?;
             let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
@@ -251,6 +248,15 @@ impl Images {
 }
 
 impl ImageStore for Images {
+    fn root_dir(&self) -> BoxFuture<'_, Option<PathBuf>> {
+        Box::pin(async {
+            if self.root_dir.get().is_none() {
+                let _set_by_other_call = self.root_dir.set(self.engine.root_dir().await?);
+            }
+            self.root_dir.get().cloned()
+        })
+    }
+
     fn volumes(&self) -> Arc<dyn ImageVolumeStore> {
         self.volumes.clone()
     }

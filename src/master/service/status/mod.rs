@@ -8,6 +8,7 @@ mod absent_data;
 mod closed_ports;
 mod error_rates;
 mod image_volumes;
+mod machines;
 mod masters;
 mod memory_kills;
 mod notices;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use self::closed_ports::closed_port_notes;
 pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames};
 pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_around_upgrade};
+pub use self::machines::machine_infos;
 pub use self::masters::KnownMaster;
 pub use self::stored_images::LackingBlobs;
 use super::{AppHealth, app_health};
@@ -31,6 +33,7 @@ use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::CpusAndMemory;
 use platformd_core::domain::Sorting as _;
+use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
@@ -61,6 +64,7 @@ pub struct LeaderFacts {
     pub ingresses: Option<Ingresses>,
     pub request_errors: RequestErrors,
     pub masters: Vec<KnownMaster>,
+    pub agent_usage: BTreeMap<AgentId, std::sync::Arc<MachineUsage>>,
     pub lacking_blobs: Vec<LackingBlobs>,
     /// The address of the API and the current time of each master whose clock is known.
     pub clocks: Vec<(String, Timestamp)>,
@@ -241,6 +245,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
         Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
     };
     problems.extend(hosts.into_iter().map(of_host));
+    problems.extend(machines::problems(state, &facts.agent_usage, &facts.masters));
     problems.extend(udp_ports::problems(state));
     problems.extend(error_rates::problems(state, &facts.request_errors));
     problems.extend(notices::certificates(&facts.whole_state, state, now));
