@@ -28,6 +28,8 @@ mod log_sink;
 mod measurements;
 mod operations;
 #[cfg(not(feature = "sim"))]
+mod past_lines;
+#[cfg(not(feature = "sim"))]
 mod proxy;
 mod routes;
 #[cfg(not(feature = "sim"))]

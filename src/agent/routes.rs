@@ -6,8 +6,11 @@ pub(super) mod executor;
 pub(super) mod files;
 mod from_master;
 mod image;
+mod logs;
 #[cfg(not(feature = "sim"))]
 pub(super) mod mesos;
+#[cfg(not(feature = "sim"))]
+mod past;
 mod port_forward;
 pub(super) mod usage;
 
@@ -25,8 +28,6 @@ use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use bytes::Bytes;
-use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 
 use self::exec::CommandRunner;
@@ -35,14 +36,13 @@ pub use self::from_master::FromMaster;
 use self::usage::usage_json;
 use super::HostProxy;
 use super::core::record::TaskRecord;
-use super::core::secret_mask::SecretMask;
-use super::driver::{DriverError, OutputLine, OutputRange, SANDBOX, TaskDriver, TaskHandle};
+use super::driver::{SANDBOX, TaskDriver};
 use super::view::AgentView;
 use platformd_base::env;
 use platformd_base::env::fs::FileExt;
 use platformd_base::telemetry::RenderedMetrics;
 use platformd_base::transport::Security;
-use platformd_core::domain::{TaskId, Timestamp};
+use platformd_core::domain::TaskId;
 use platformd_core::protocol::AgentNotReady;
 use platformd_core::protocol::EXEC_PROTOCOL;
 
@@ -83,6 +83,7 @@ pub fn router(
     let router = Router::new();
     #[cfg(not(feature = "sim"))]
     let router = router
+        .route("/v1/ended-output", get(past::ended_output))
         .route("/v1/volumes/{id}", get(volumes::export).put(volumes::import))
         .route("/v1/volume-jobs/{id}", get(volume_jobs::show).put(volume_jobs::start));
     router
@@ -94,7 +95,7 @@ pub fn router(
         .route("/v1/tasks", get(list_tasks))
         .route("/v1/tasks/{id}/files", get(read_file))
         .route("/v1/usage", get(show_usage))
-        .route("/v1/tasks/{id}/logs", get(stream_logs))
+        .route("/v1/tasks/{id}/logs", get(logs::stream))
         .route("/v1/tasks/{id}/{stream}", get(show_output))
         .with_state(Context {
             #[cfg(not(feature = "sim"))]
@@ -175,84 +176,6 @@ struct UsageQuery {
 async fn show_usage(State(context): State<Context>, Query(query): Query<UsageQuery>) -> Response {
     let Context { view, driver, proxy, .. } = &context;
     axum::Json(usage_json(view, &**driver, proxy.as_deref(), query.app.as_deref()).await).into_response()
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct LogRange {
-    follow: bool,
-    tail: Option<u32>,
-    /// Time in Marathon's format.
-    since: Option<String>,
-    /// Whether each line starts with the time at which it was written.
-    timestamps: bool,
-    /// Whether to hide the task's secrets.
-    masked: bool,
-}
-
-/// stdout and stderr of a process or container, in the order in which they were written.
-async fn stream_logs(
-    State(context): State<Context>,
-    Path(id): Path<String>,
-    Query(range): Query<LogRange>,
-) -> Response {
-    let since = match range.since.as_deref().map(|since| (since, Timestamp::parse(since))) {
-        None => None,
-        Some((_, Some(since))) => Some(since),
-        Some((text, None)) => {
-            let text = format!("invalid time since={text:?}; expected a time such as 2026-01-31T12:00:00Z\n");
-            return (StatusCode::BAD_REQUEST, text).into_response();
-        }
-    };
-    let task = context.view.executor_or_task(&TaskId::new(id.as_str()));
-    let record = context.view.task(&task);
-    let mask = record.as_ref().filter(|_| range.masked).map(|record| SecretMask::of(&record.launch));
-    if range.masked && mask.is_none() {
-        return not_found(format!("the secrets of task {id:?} are no longer known; omit 'masked'"));
-    }
-    // The output of the latest tasks is kept for some time after they were removed.
-    let removed = || TaskHandle::new(task);
-    let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
-        return not_found(format!("task {id:?} has not started yet"));
-    };
-    let with_times = range.timestamps;
-    let range = OutputRange { follow: range.follow, tail: range.tail, since };
-    match context.driver.output(&handle, range).await {
-        Ok(output) => {
-            let mut unfinished = None;
-            let mut format = move |lines: &[OutputLine]| {
-                let bytes = format_lines(lines, with_times, &mut unfinished);
-                let Some(mask) = &mask else { return bytes };
-                let mut text = String::from_utf8_lossy(&bytes).into_owned();
-                mask.apply(&mut text);
-                text.into()
-            };
-            let text = output.map(move |lines| lines.map(|lines| format(&lines)));
-            ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
-        }
-        Err(DriverError::Missing) => {
-            not_found(format!("task {id:?} is not on this agent, or its output was deleted"))
-        }
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
-    }
-}
-
-/// `unfinished` is the previous line if it had no line break.
-fn format_lines(lines: &[OutputLine], with_times: bool, unfinished: &mut Option<OutputLine>) -> Bytes {
-    let mut text = Vec::with_capacity(lines.iter().map(|line| line.text.len() + 32).sum());
-    for line in lines {
-        // The rest of a line that was cut has the time of its beginning.
-        if unfinished.take_if(|last| (last.at, last.is_stderr) != (line.at, line.is_stderr)).is_some() {
-            text.push(b'\n');
-        }
-        if with_times && unfinished.is_none() {
-            // A dash if the time is unknown, so that every line has the same fields.
-            text.extend_from_slice(line.at.map_or("- ".to_owned(), |at| format!("{at} ")).as_bytes());
-        }
-        text.extend_from_slice(&line.text);
-        *unfinished = (!line.text.ends_with(b"\n")).then(|| line.clone());
-    }
-    text.into()
 }
 
 #[derive(Default, Deserialize)]

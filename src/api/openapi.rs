@@ -19,6 +19,8 @@ const QUERY: &[Parameter] = &[
     ),
     ("app", STRING, "Only this app; for events also a group"),
     ("cas", NUMBER, "Only if the key has this ModifyIndex; 0: only if it does not exist"),
+    ("grep", STRING, "Only lines that match this regular expression"),
+    ("until", STRING, "Only lines up to this time"),
     ("cmd", STRING, "Only apps whose command contains this"),
     ("dryRun", FLAG, "Return the steps of the deployment, and change nothing"),
     (

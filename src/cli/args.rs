@@ -1,10 +1,12 @@
 //! Flags of the commands for everyday work with apps.
 
 pub(crate) mod host_flags;
+mod log_flags;
 pub mod other_tools;
 mod secret_argument;
 pub(super) mod task_flags;
 
+pub use self::log_flags::{LogFlags, LogRange};
 use crate::client::without_leader::{FindLocalMaster, look};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -427,35 +429,6 @@ pub struct UpdateFlags {
     /// Memory of each instance in MiB, or with a unit: 1G
     #[arg(long, alias = "memory", value_name = "MIB", value_parser = parse_mem)]
     pub mem: Option<u32>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
-pub struct LogFlags {
-    /// App, project or other group, or the id of an instance as 'platformd ps APP' lists it
-    #[arg(value_name = "APP|INSTANCE")]
-    pub name: String,
-    /// Print the output of the last task that failed or ended; for an instance, that of its task before the current one
-    #[arg(short, long, conflicts_with = "follow")]
-    pub previous: bool,
-    #[command(flatten)]
-    pub range: LogRange,
-}
-
-/// The part of an output to print.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
-pub struct LogRange {
-    /// Continue with new output until interrupted
-    #[arg(short, long)]
-    pub follow: bool,
-    /// Start with the last COUNT lines of each task [default: all]
-    #[arg(short = 'n', long, value_name = "COUNT")]
-    pub tail: Option<u32>,
-    /// Only output of the last TIME, such as 10m
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub since: Option<Duration>,
-    /// Start each line with the time at which it was written
-    #[arg(short, long)]
-    pub timestamps: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]

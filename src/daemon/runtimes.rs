@@ -93,7 +93,8 @@ pub(super) async fn connect(options: &RuntimeOptions<'_>) -> Result<Runtimes, Ex
         },
     };
     let driver = CombinedDriver::new(containers, Some(Arc::new(processes))).with_inputs(inputs);
-    let driver = driver.keep_output_in(options.data_dir.join("output"), options.log_budget);
+    let driver = driver
+        .keep_output_in(options.data_dir.join(crate::agent::driver::KEPT_OUTPUT_DIR), options.log_budget);
     let driver = Arc::new(PodDriver::new(Arc::new(driver), tasks_dir(options.data_dir)));
     Ok(Runtimes { driver, has_docker, why_no_docker })
 }

@@ -22,7 +22,7 @@ use super::task_inputs::TaskInputs;
 use super::{
     CheckExit, DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage,
 };
-use platformd_core::domain::{CheckCommand, TaskLaunch};
+use platformd_core::domain::{CheckCommand, TaskLaunch, Timestamp};
 #[cfg(not(feature = "sim"))]
 use platformd_core::domain::{InstanceId, TaskId, VolumeContent};
 use platformd_core::protocol::ExecRequest;
@@ -72,7 +72,7 @@ impl CombinedDriver {
         let Some(kept) = &self.ended_output else { return };
         // An earlier attempt to remove the task may have saved the output.
         let Ok(output) = driver.output(handle, OutputRange::default()).await else { return };
-        if let Err(error) = kept.save(&handle.task, output).await {
+        if let Err(error) = kept.save(&handle.task, output, driver.output_kept_since(handle)).await {
             tracing::warn!(task = %handle.task, %error, "failed to keep the output of an ended task");
         }
     }
@@ -289,6 +289,20 @@ impl TaskDriver for CombinedDriver {
                 Err(DriverError::Missing) => self.kept_output(handle, range).await,
                 result => result.map(|output| self.with_kept_fallback(handle, range, output)),
             }
+        }
+        .boxed()
+    }
+
+    fn output_kept_since<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Timestamp>> {
+        async move {
+            #[cfg(not(feature = "sim"))]
+            if let Some(kept) = &self.ended_output
+                && let Some(since) = kept.kept_since(&handle.task).await
+            {
+                return Some(since);
+            }
+            let (driver, handle) = self.resolve(handle).ok()?;
+            driver.output_kept_since(&handle).await
         }
         .boxed()
     }

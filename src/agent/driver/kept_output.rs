@@ -1,4 +1,6 @@
-//! Keeps the output of tasks that have ended, so that `platformd logs` shows why they ended.
+//! Keeps the output of tasks that have ended, so that `platformd logs` shows their past and why they ended.
+
+pub(crate) mod history;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::task_dir::task_dir;
@@ -20,11 +23,18 @@ use platformd_core::domain::{TaskId, Timestamp};
 /// Number of most recent tasks per app whose output never expires, and is deleted last when a limit is exceeded.
 const TASKS_PER_APP: usize = 5;
 /// Age at which the output of other tasks is deleted.
-const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Maximum number of tasks whose output is kept. More would make each deletion slow.
 const TASKS_MAX: usize = 10_000;
-/// Number of bytes that are kept from the end of each task's output.
-const TASK_BYTES_MAX: usize = 1 << 20;
+/// The end of a task's output may take this fraction of the budget, within the next two limits.
+const TASK_SHARE_DIVISOR: u64 = 16;
+const TASK_BYTES_MIN: usize = 1 << 20;
+const TASK_BYTES_MAX: usize = 16 << 20;
+/// Each save has the output in memory.
+static SAVES: Semaphore = Semaphore::const_new(8);
+/// Kinds of lines without text: output is missing before, or after, their time.
+const MISSING_BEFORE: &str = "<";
+const MISSING_AFTER: &str = ">";
 /// Size of the parts in which the output is collected.
 const PART_BYTES: usize = 64 << 10;
 /// Longest time to read the output of an ended task, which delays its removal.
@@ -43,8 +53,16 @@ impl KeptOutput {
     }
 
     /// Saves the end of a task's output, and deletes the output of older tasks.
-    pub(super) async fn save(&self, task: &TaskId, mut output: OutputStream) -> io::Result<()> {
-        let mut end = EndOfOutput::default();
+    pub(super) async fn save(
+        &self,
+        task: &TaskId,
+        mut output: OutputStream,
+        kept_since: impl Future<Output = Option<Timestamp>>,
+    ) -> io::Result<()> {
+        let _permit = SAVES.acquire().await;
+        let share = usize::try_from(self.bytes_max / TASK_SHARE_DIVISOR).unwrap_or(usize::MAX);
+        let mut end =
+            EndOfOutput { bytes_max: share.clamp(TASK_BYTES_MIN, TASK_BYTES_MAX), ..EndOfOutput::default() };
         let read = async {
             while let Some(lines) = output.next().await.transpose()? {
                 lines.iter().for_each(|line| end.push(line));
@@ -53,6 +71,9 @@ impl KeptOutput {
         };
         // After an error, the output read so far is still saved.
         let result = timeout(READ_TIMEOUT, read).await.unwrap_or_else(|late| Err(late.into()));
+        // Short output was not rotated, which saves most tasks a call of the engine.
+        let rotated_at = if end.bytes > PART_BYTES { kept_since.await } else { None };
+        end.mark_gaps(rotated_at, result.is_ok());
         let kept = self.clone();
         let path = self.path(task)?;
         let write = move || {
@@ -79,6 +100,16 @@ impl KeptOutput {
         }
         lines.retain(|line| line.at.is_none() || line.at >= range.since);
         Ok(Some(futures_util::stream::iter([Ok(lines)]).boxed()))
+    }
+
+    /// See [`super::TaskDriver::output_kept_since`].
+    pub(super) async fn kept_since(&self, task: &TaskId) -> Option<Timestamp> {
+        let path = self.path(task).ok()?;
+        env::blocking(move || match history::entries(&path).ok()?.next()? {
+            Entry::MissingBefore(at) => Some(at),
+            Entry::Line(_) | Entry::MissingAfter(_) => None,
+        })
+        .await
     }
 
     /// The output of all containers of a pod, sorted by time.
@@ -143,6 +174,7 @@ impl KeptOutput {
             bytes += size;
             let is_old = index >= latest_count && is_expired(modified);
             if is_old || index >= TASKS_MAX || bytes > self.bytes_max {
+                let _disk_may_be_full = history::record_deletion(&self.dir, &path, modified);
                 match std::fs::remove_file(path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
@@ -153,14 +185,29 @@ impl KeptOutput {
     }
 }
 
-/// The last [`TASK_BYTES_MAX`] of an output, encoded.
+/// The last `bytes_max` of an output, encoded.
 #[derive(Default)]
 struct EndOfOutput {
     parts: VecDeque<Vec<u8>>,
     bytes: usize,
+    bytes_max: usize,
+    is_cut: bool,
+    latest: Timestamp,
 }
 
 impl EndOfOutput {
+    fn mark_gaps(&mut self, rotated_at: Option<Timestamp>, has_end: bool) {
+        let first = self.parts.front().filter(|_| self.is_cut);
+        let cut_at = first.and_then(|part| decode(&Bytes::copy_from_slice(part)).first()?.at);
+        let mark = |at: Timestamp, kind: &str| format!("{} {kind} \n", at.as_millis()).into_bytes();
+        if let Some(at) = cut_at.max(rotated_at) {
+            self.parts.push_front(mark(at, MISSING_BEFORE));
+        }
+        if !has_end {
+            self.parts.push_back(mark(self.latest, MISSING_AFTER));
+        }
+    }
+
     /// Encodes a line as `<milliseconds since 1970> o text`, with `e` for stderr. A capital letter means that the line break
     /// is not part of the output.
     fn push(&mut self, line: &OutputLine) {
@@ -175,26 +222,44 @@ impl EndOfOutput {
         encoded.extend_from_slice(text.unwrap_or(&line.text));
         encoded.push(b'\n');
         self.bytes += encoded.len();
+        self.latest = line.at.unwrap_or(self.latest);
         match self.parts.back_mut() {
             Some(part) if part.len() < PART_BYTES => part.append(&mut encoded),
             _ => self.parts.push_back(encoded),
         }
-        while self.parts.front().is_some_and(|first| self.bytes - first.len() >= TASK_BYTES_MAX) {
+        while self.parts.front().is_some_and(|first| self.bytes - first.len() >= self.bytes_max) {
+            self.is_cut = true;
             self.bytes -= self.parts.pop_front().map_or(0, |first| first.len());
         }
     }
 }
 
+/// A line of a file.
+enum Entry {
+    Line(OutputLine),
+    MissingBefore(Timestamp),
+    MissingAfter(Timestamp),
+}
+
+fn decode_entry(encoded: &Bytes) -> Option<Entry> {
+    let mut fields = encoded.splitn(3, |byte| *byte == b' ');
+    let at = Timestamp::from_millis(str::from_utf8(fields.next()?).ok()?.parse().ok()?);
+    let kind = str::from_utf8(fields.next()?).ok()?;
+    let line = encoded.slice_ref(fields.next()?);
+    let text = match kind {
+        MISSING_BEFORE => return Some(Entry::MissingBefore(at)),
+        MISSING_AFTER => return Some(Entry::MissingAfter(at)),
+        "o" | "e" => line,
+        _ => line.slice(..line.len().saturating_sub(1)),
+    };
+    let at = Some(at).filter(|at| *at != Timestamp::default());
+    Some(Entry::Line(OutputLine { at, is_stderr: kind.eq_ignore_ascii_case("e"), text }))
+}
+
 fn decode(text: &Bytes) -> Vec<OutputLine> {
-    let decode_line = |line: &[u8]| {
-        let mut fields = line.splitn(3, |byte| *byte == b' ');
-        let at: i64 = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-        let kind = fields.next()?;
-        let line = text.slice_ref(fields.next()?);
-        let is_complete = kind == b"o" || kind == b"e";
-        let text = if is_complete { line } else { line.slice(..line.len().saturating_sub(1)) };
-        let at = (at != 0).then(|| Timestamp::from_millis(at));
-        Some(OutputLine { at, is_stderr: kind.eq_ignore_ascii_case(b"e"), text })
+    let decode_line = |line: &[u8]| match decode_entry(&text.slice_ref(line))? {
+        Entry::Line(line) => Some(line),
+        Entry::MissingBefore(_) | Entry::MissingAfter(_) => None,
     };
     text.split_inclusive(|byte| *byte == b'\n').filter_map(decode_line).collect()
 }
@@ -246,7 +311,7 @@ mod tests {
             line(13, "end"),
         ];
         let task = a_task("web", 1);
-        kept.save(&task, stream(lines.clone())).await.unwrap();
+        kept.save(&task, stream(lines.clone()), async { None }).await.unwrap();
         assert_eq!(read(&kept, &task, OutputRange::default()).await.unwrap(), lines);
         let since = OutputRange { since: Some(Timestamp::from_millis(12)), ..OutputRange::default() };
         assert_eq!(read(&kept, &task, since).await.unwrap(), lines[2..]);
@@ -258,9 +323,9 @@ mod tests {
     #[tokio::test]
     async fn falls_back_to_kept_output_if_container_was_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
+        let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
         let (task, unknown, lines) = (a_task("web", 1), a_task("web", 2), vec![line(10, "kept\n")]);
-        kept.save(&task, stream(lines.clone())).await.unwrap();
+        kept.save(&task, stream(lines.clone()), async { None }).await.unwrap();
         let check = async |task: &TaskId, output: OutputStream| {
             let output = kept.clone().with_kept_fallback(task.clone(), OutputRange::default(), output);
             output.map(|part| part.map_err(|error| error.to_string())).collect::<Vec<_>>().await
@@ -276,25 +341,36 @@ mod tests {
     #[tokio::test]
     async fn keeps_latest_output_of_each_app_when_over_budget() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::new(dir.path().to_owned(), 20 * 4096);
-        kept.save(&a_task("calm", 1), stream(vec![line(1, "x\n")])).await.unwrap();
+        let kept = KeptOutput::new(dir.path().join("output"), 20 * 4096);
+        kept.save(&a_task("calm", 1), stream(vec![line(1, "x\n")]), async { None }).await.unwrap();
         for attempt in 0..40 {
             // Files are ordered by their time, which has a limited resolution.
             tokio::time::sleep(Duration::from_millis(5)).await;
-            kept.save(&a_task("crashes", attempt), stream(vec![line(1, "x\n")])).await.unwrap();
+            kept.save(&a_task("crashes", attempt), stream(vec![line(1, "x\n")]), async { None })
+                .await
+                .unwrap();
         }
         let count = std::fs::read_dir(&kept.dir).unwrap().count();
         assert!((1 + TASKS_PER_APP..=20).contains(&count), "{count}");
         let is_kept = async |task: TaskId| read(&kept, &task, OutputRange::default()).await.is_some();
         assert!(is_kept(a_task("calm", 1)).await && is_kept(a_task("crashes", 39)).await);
         assert!(!is_kept(a_task("crashes", 0)).await);
+        let notes = |path: &str| {
+            let selection =
+                crate::past_lines::Selection { path: path.to_owned(), filter: Default::default() };
+            let lines = history::sources(&kept.dir, &selection).into_iter().flatten();
+            lines.filter(|line| line.text.ends_with(b"was deleted]\n")).count()
+        };
+        assert_eq!((notes("/crashes"), notes("/calm")), (1, 0));
     }
 
     #[tokio::test]
-    async fn deletes_output_after_a_day_except_latest_of_each_app() {
+    async fn deletes_output_after_a_week_except_latest_of_each_app() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
-        let save = async |attempt| kept.save(&a_task("web", attempt), stream(Vec::new())).await.unwrap();
+        let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
+        let save = async |attempt| {
+            kept.save(&a_task("web", attempt), stream(Vec::new()), async { None }).await.unwrap();
+        };
         for attempt in 0..10 {
             save(attempt).await;
             let file = std::fs::File::open(kept.path(&a_task("web", attempt)).unwrap()).unwrap();
@@ -309,13 +385,14 @@ mod tests {
     #[tokio::test]
     async fn keeps_only_end_of_long_output() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
+        let kept = KeptOutput::new(dir.path().join("output"), 16 << 20);
         let task = TaskId::new("a");
         let mut lines = vec![line(1, &"x".repeat(1000)); 10_000];
         lines.push(line(2, "end"));
-        kept.save(&task, stream(lines)).await.unwrap();
+        kept.save(&task, stream(lines), async { None }).await.unwrap();
         let size = std::fs::metadata(kept.path(&task).unwrap()).unwrap().len();
-        assert!(size < 2 * TASK_BYTES_MAX as u64, "{size}");
+        assert!(size < 2 * TASK_BYTES_MIN as u64, "{size}");
+        assert_eq!(kept.kept_since(&task).await, Some(Timestamp::from_millis(1)));
         assert_eq!(read(&kept, &task, OutputRange::default()).await.unwrap().last(), Some(&line(2, "end")));
     }
 }

@@ -17,7 +17,7 @@ mod download;
 pub mod fake;
 pub mod image_store;
 #[cfg(not(feature = "sim"))]
-mod kept_output;
+pub(crate) mod kept_output;
 #[cfg(not(feature = "sim"))]
 mod kill_deadlines;
 pub mod limits;
@@ -37,6 +37,8 @@ mod process_command;
 mod process_output;
 #[cfg(not(feature = "sim"))]
 mod process_usage;
+#[cfg(not(feature = "sim"))]
+mod rotation;
 #[cfg(not(feature = "sim"))]
 mod secret_archive;
 #[cfg(not(feature = "sim"))]
@@ -74,6 +76,14 @@ use platformd_core::protocol::ExecRequest;
 
 /// Disk space for the output of all ended tasks, unless `--log-budget` overrides it.
 pub const KEPT_OUTPUT_BYTES: u64 = 256 << 20;
+
+/// In the data directory: the output of ended tasks.
+pub const KEPT_OUTPUT_DIR: &str = "output";
+
+/// Stands in for output that a limit has removed.
+pub(crate) fn deletion_note(before: Timestamp) -> String {
+    format!("[output from before {before} was deleted]\n")
+}
 
 /// Subdirectory of a task's directory that belongs to the task's user. The task can write only there.
 pub(crate) const SANDBOX: &str = "sandbox";
@@ -151,6 +161,11 @@ pub trait TaskDriver: Send + Sync + 'static {
         _range: OutputRange,
     ) -> BoxFuture<'a, Result<OutputStream, DriverError>> {
         std::future::ready(Err(DriverError::Missing)).boxed()
+    }
+
+    /// The time from which [`Self::output`] is complete, if earlier output is known to be deleted.
+    fn output_kept_since<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, Option<Timestamp>> {
+        std::future::ready(None).boxed()
     }
 
     /// Measures the resource usage of a running task. `None` if that is not possible.

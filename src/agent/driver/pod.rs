@@ -23,7 +23,9 @@ use super::{
 };
 use crate::core::exit_text::describe_exit;
 use crate::driver::CheckExit;
-use platformd_core::domain::{CheckCommand, InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
+use platformd_core::domain::{
+    CheckCommand, InstanceId, KILL_GRACE, PodContainer, TaskLaunch, Timestamp, VolumeContent,
+};
 use platformd_core::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
@@ -261,6 +263,12 @@ impl TaskDriver for PodDriver {
             Ok(pod_output::merge(outputs?, range))
         }
         .boxed()
+    }
+
+    fn output_kept_since<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Timestamp>> {
+        let containers = handle.pod.as_ref().map_or(std::slice::from_ref(handle), |pod| &pod.containers);
+        let all = join_all(containers.iter().map(|container| self.driver.output_kept_since(container)));
+        all.map(|times| times.into_iter().flatten().max()).boxed()
     }
 
     fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {

@@ -33,7 +33,7 @@ use crate::shim::running::{AGENT_VARIABLE, find_shims};
 use platformd_base::env;
 use platformd_base::env::process_identity;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{self, AgentId, CheckCommand, Process, TaskId, TaskLaunch};
+use platformd_core::domain::{self, AgentId, CheckCommand, Process, TaskId, TaskLaunch, Timestamp};
 use platformd_core::protocol::ExecRequest;
 
 /// Maximum time for a shim to start its task or report an error.
@@ -324,6 +324,19 @@ impl TaskDriver for ProcessDriver {
             }
             read.map_err(|error| DriverError::Failed(format!("cannot read the output: {error}")))
         }
+        .boxed()
+    }
+
+    fn output_kept_since<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Timestamp>> {
+        let dir = self.task_dir(&handle.task).ok();
+        env::blocking(move || {
+            let dir = dir?;
+            let started_at = super::rotation::created_at(&dir.join(records::RUN))?;
+            ["stdout", "stderr"]
+                .into_iter()
+                .filter_map(|name| super::rotation::kept_since(&dir.join(name), started_at))
+                .max()
+        })
         .boxed()
     }
 

@@ -22,7 +22,7 @@ use platformd_master::service::{Caller, authorize_output, authorize_task};
 /// Longest wait for this master's copy of the state to include a new task.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of agents that are asked for the output of a task that the state no longer contains.
-const AGENTS_ASKED_MAX: usize = 200;
+pub(super) const AGENTS_ASKED_MAX: usize = 200;
 
 /// Path of a resource of a task on its agent.
 pub(super) fn task_path(task: &TaskId, resource: &str) -> String {
@@ -96,7 +96,7 @@ fn is_replaced(state: &ClusterState, task: &TaskId) -> bool {
 }
 
 /// Like [`task_agent`], but also for a removed task that the history of events still names.
-fn past_task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
+pub(super) fn past_task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
     task_agent(state, task).or_else(|| {
         let agent = state.history.agent_of_task(&task.without_container())?;
         state.agents.get(agent).map(|agent| Arc::clone(&agent.info))

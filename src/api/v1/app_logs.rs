@@ -1,8 +1,10 @@
 //! `GET /v1/apps/{id}/logs`: output of all instances of an app or a group, from their agents.
 
 mod group;
+mod past;
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use self::group::Group;
 use super::{agent_client, logs};
@@ -25,14 +28,17 @@ use crate::http::headers::warn;
 use crate::route::Resource;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
+use platformd_core::protocol::logs::LineFilter;
 use platformd_core::state::ClusterState;
 
 /// Maximum number of instances whose output is streamed at the same time.
 const INSTANCES_MAX: usize = 50;
 /// How often to check for new instances while following the output of an app.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer lines are split. The longest line that agents do not cut, with its time.
-const LINE_BYTES_MAX: usize = (128 << 10) + 64;
+/// Longer lines are split. The longest line that agents do not cut, with its time and its task.
+const LINE_BYTES_MAX: usize = (128 << 10) + 512;
+/// Longest wait to learn whether ended tasks have any of the lines.
+const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A line with the time at which it was written, if known, and its line break.
 type Line = (Option<Timestamp>, Bytes);
@@ -54,21 +60,28 @@ pub(crate) async fn stream(
 
     let view = context.read(/* stale */ true).await?;
     let group = (!view.apps.contains(&app)).then(|| Group::of(&view, &app));
-    let (tasks, notes) = match &group {
-        Some(group) => group.select_tasks(&view, &query)?,
-        None => select_tasks(&view, &app, &query)?,
+    let filter = logs::filter(&query)?;
+    let has_past = (filter.since.is_some() || filter.is_selective()) && !query.flag("previous", false);
+    let selected = match &group {
+        Some(group) => group.select_tasks(&view, &query),
+        None => select_tasks(&view, &app, &query),
     };
     drop(view);
-    let has_prefix = tasks.len() > 1 || group.is_some();
     let follower = Follower {
-        shown: tasks.iter().cloned().collect(),
+        shown: selected.iter().flat_map(|(tasks, _)| tasks).cloned().collect(),
         query: logs::agent_query(&query),
+        grep: query.get("grep").map(str::to_owned),
         with_times: query.flag("timestamps", false),
+        filter,
         context,
         headers,
         app,
         group,
     };
+    let (past, mut notes) = if has_past { follower.open_past().await } else { Default::default() };
+    let (tasks, of_tasks) = if past.is_empty() { selected? } else { selected.unwrap_or_default() };
+    notes.extend(of_tasks);
+    let has_prefix = tasks.len() > 1 || follower.group.is_some() || !past.is_empty();
     let mut outputs = Vec::new();
     for (task, output) in
         tasks.iter().zip(join_all(tasks.iter().map(|task| follower.open(task, has_prefix))).await)
@@ -79,7 +92,11 @@ pub(crate) async fn stream(
             output => outputs.push(output?),
         }
     }
-    let parts = if query.flag("follow", false) { follower.follow(outputs) } else { merge(outputs) };
+    let parts = if query.flag("follow", false) {
+        merge(past).chain(follower.follow(outputs)).boxed()
+    } else {
+        merge(past.into_iter().chain(outputs).collect())
+    };
     let mut response = logs::continuing(parts, permit);
     warn(&mut response, &notes);
     Ok(response)
@@ -155,12 +172,15 @@ struct Follower {
     group: Option<Group>,
     /// Query string of the requests to agents.
     query: String,
+    grep: Option<String>,
+    filter: LineFilter,
     with_times: bool,
     shown: BTreeSet<TaskId>,
 }
 
 impl Follower {
     async fn open(&self, task: &TaskId, has_prefix: bool) -> Result<Lines, ApiError> {
+        logs::check_can_filter(&self.context, task, &self.filter)?;
         let path = agent_client::task_path(task, &format!("logs?{}&timestamps=true", self.query));
         let response = agent_client::get_task_resource(&self.context, task, &path, &self.headers).await?;
         let prefix = if has_prefix { self.prefix(task) } else { Arc::from("") };
@@ -171,12 +191,30 @@ impl Follower {
             .boxed())
     }
 
+    /// The output of ended tasks that are not `shown`, from the agents that have any. Also returns notes.
+    async fn open_past(&self) -> (Vec<Lines>, Vec<String>) {
+        let request = format!("/v1/ended-output?{}", self.query);
+        let (outputs, notes) = past::ask_agents(&self.context, &self.app, &request, |_| true).await;
+        let mut opening = Vec::new();
+        for output in outputs {
+            let (shown, group, id, with_times) =
+                (self.shown.clone(), self.group.clone(), self.app.clone(), self.with_times);
+            let format = move |line: past::PastLine| {
+                // A deleted group may have had the name of this app.
+                let is_other_app = group.is_none() && line.app.as_ref().is_some_and(|app| *app != id);
+                if is_other_app || line.task.as_ref().is_some_and(|task| shown.contains(task)) {
+                    return None;
+                }
+                let prefix = prefix(group.as_ref(), line.app.as_ref(), line.task.as_ref());
+                Some(Ok((line.at, with_prefix(&prefix, line.at.filter(|_| with_times), &line.text))))
+            };
+            opening.push(unless_empty(output.filter_map(move |line| ready(format(line))).boxed()));
+        }
+        (join_all(opening).await.into_iter().flatten().collect(), notes)
+    }
+
     fn prefix(&self, task: &TaskId) -> Arc<str> {
-        // The last part of the instance's UUID, as in the output of the command line.
-        let instance = task.parts().map(|(instance, _)| instance.as_str().to_owned()).unwrap_or_default();
-        let start = instance.len().saturating_sub(8);
-        let name = self.group.as_ref().map(|group| group.column(task)).unwrap_or_default();
-        format!("{name}{} | ", instance.get(start..).unwrap_or_default()).into()
+        prefix(self.group.as_ref(), task.app().as_ref(), Some(task)).into()
     }
 
     fn note(&self, task: &TaskId, error: &ApiError) -> Lines {
@@ -219,7 +257,11 @@ impl Follower {
                 return;
             }
             // The output of a new task is shown from its beginning.
-            "follow=true".clone_into(&mut self.query);
+            let grep = self
+                .grep
+                .as_ref()
+                .map(|grep| format!("&grep={}", utf8_percent_encode(grep, NON_ALPHANUMERIC)));
+            self.query = format!("follow=true{}", grep.unwrap_or_default());
             let has_prefix = !self.shown.is_empty() || self.group.is_some();
             self.shown.insert(task.clone());
             match self.open(&task, has_prefix).await {
@@ -228,6 +270,19 @@ impl Follower {
             }
         }
     }
+}
+
+async fn unless_empty(mut lines: Lines) -> Option<Lines> {
+    match timeout(FIRST_LINE_TIMEOUT, lines.next()).await {
+        Ok(first) => Some(stream::iter([first?]).chain(lines).boxed()),
+        Err(_) => Some(lines),
+    }
+}
+
+fn prefix(group: Option<&Group>, app: Option<&AppId>, task: Option<&TaskId>) -> String {
+    let name = group.map(|group| group.column(app)).unwrap_or_default();
+    let instance = task.and_then(TaskId::parts).map(|(instance, _)| instance);
+    format!("{name}{:8} | ", instance.as_ref().map_or("", |it| it.short()))
 }
 
 fn with_prefix(prefix: &str, at: Option<Timestamp>, text: &[u8]) -> Bytes {

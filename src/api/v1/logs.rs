@@ -18,7 +18,9 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::compression::Streaming;
-use platformd_core::domain::TaskId;
+use platformd_core::domain::{Level, TaskId};
+use platformd_core::protocol::logs::LineFilter;
+use platformd_master::agent_client::AgentError;
 use platformd_master::service::authorize_output;
 
 /// Maximum number of concurrent responses. Each one uses two connections.
@@ -34,15 +36,36 @@ pub(super) fn permit() -> Result<SemaphorePermit<'static>, ApiError> {
     })
 }
 
-/// The query string for the agent: `follow`, `tail` and `since` from `query`.
+/// The query string for the agent: the parameters of `query` that select lines.
 pub(super) fn agent_query(query: &Query) -> String {
     let mut encoded = form_urlencoded::Serializer::new(String::new());
-    for name in ["follow", "tail", "since"] {
+    for name in ["follow", "tail", "since", "until", "grep"] {
         if let Some(value) = query.get(name) {
             encoded.append_pair(name, value);
         }
     }
     encoded.finish()
+}
+
+/// The agents filter. This reports a mistake once, instead of for each of them.
+pub(super) fn filter(query: &Query) -> Result<LineFilter, ApiError> {
+    LineFilter::parse(query.get("since"), query.get("until"), query.get("grep"))
+        .map_err(|message| ApiError::new(StatusCode::BAD_REQUEST, message))
+}
+
+/// Fails if the agent of `task` is too old for the filter.
+pub(super) fn check_can_filter(
+    context: &Context,
+    task: &TaskId,
+    filter: &LineFilter,
+) -> Result<(), ApiError> {
+    if filter.is_selective()
+        && let Some(agent) = agent_client::past_task_agent(&context.store().snapshot(), task)
+        && agent.level < Level::V0_4
+    {
+        return Err(AgentError::Outdated { hostname: agent.hostname.clone() }.into());
+    }
+    Ok(())
 }
 
 pub(crate) async fn stream(
@@ -60,6 +83,7 @@ pub(crate) async fn stream(
         task = previous
             .ok_or_else(|| ApiError::missing(format!("Task '{task}' is the first of its instance")))?;
     }
+    check_can_filter(&context, &task, &filter(&query)?)?;
     let with_times = query.flag("timestamps", false);
     // Older agents refuse this parameter.
     let masked = if query.flag("masked", false) { "&masked=true" } else { "" };

@@ -14,7 +14,7 @@ use crate::v1::{
 };
 use platformd_core::api_types::volumes::TAR;
 
-const LOG_QUERY: &str = "follow tail since previous timestamps";
+const LOG_QUERY: &str = "follow tail since until grep previous timestamps";
 
 const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix },

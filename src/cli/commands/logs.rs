@@ -4,9 +4,9 @@ use crate::apps::{is_short_id, not_found, parse_name};
 use crate::client::http::{MasterClient, ResponseStream, encode_segment, get, get_stream};
 use crate::client::marathon::{Tasks, short_id};
 use crate::groups::{self, Named};
-use crate::output::{now, print_bytes, print_note};
+use crate::output::{print_bytes, print_note};
 use crate::{ExitError, LogFlags, LogRange, exit_code};
-use platformd_core::domain::{AppId, TaskId, Timestamp};
+use platformd_core::domain::{AppId, TaskId};
 
 pub(crate) enum Source {
     App(AppId),
@@ -20,9 +20,11 @@ pub(crate) async fn logs(master: &MasterClient, flags: &LogFlags) -> Result<(), 
         Source::Task(task) => format!("/v1/tasks/{}", encode_segment(&task)),
         Source::App(app) | Source::Group(app) => format!("/v1/apps{app}"),
     };
-    let previous = if flags.previous { "previous=true&" } else { "" };
-    print_stream(master, get_stream(master, &format!("{path}/logs?{previous}{}", query(&flags.range))).await?)
-        .await
+    let mut query = query(&flags.range);
+    query.extend(flags.previous.then_some("&previous=true"));
+    query.extend(flags.until.map(|until| format!("&until={until}")));
+    query.extend(flags.grep.as_deref().map(|grep| format!("&grep={}", encode_segment(grep))));
+    print_stream(master, get_stream(master, &format!("{path}/logs?{query}")).await?).await
 }
 
 /// Finds an app, a group, or a task by its id, by the short id of its instance, or as `FRAMEWORK/TASK`.
@@ -52,7 +54,7 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
         (None, _) if is_short_id(name) => {
             let text = format!(
                 "there is no app or instance {name}; 'platformd ps APP' lists instances, and 'platformd logs APP' also has the \
-                 output of a stopped app"
+                 output of a stopped app, and with --since that of replaced instances"
             );
             Err(ExitError::new(exit_code::FAILED, text))
         }
@@ -62,15 +64,11 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
 }
 
 pub(crate) fn query(range: &LogRange) -> String {
-    let since = range.since.map(|age| {
-        let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        Timestamp::from_millis(now().as_millis().saturating_sub(age).max(0))
-    });
     let parts = [
         range.follow.then(|| "follow=true".to_owned()),
         range.timestamps.then(|| "timestamps=true".to_owned()),
         range.tail.map(|lines| format!("tail={lines}")),
-        since.map(|since| format!("since={since}")),
+        range.since.map(|since| format!("since={since}")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("&")
 }

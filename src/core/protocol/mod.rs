@@ -16,6 +16,7 @@ mod datacenters;
 mod exec;
 mod images;
 mod ingress;
+pub mod logs;
 mod measurements;
 mod projects;
 mod request_result;

@@ -20,6 +20,7 @@ mod image_files;
 mod image_mounts;
 mod image_volumes;
 mod images;
+mod inspection;
 mod leftovers;
 mod load;
 mod name_server;
@@ -39,9 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerSummary, ImageConfig,
-};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ImageConfig};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{RwLock, Semaphore};
@@ -54,6 +53,7 @@ pub(crate) use self::create::SANDBOX_INSIDE;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, unavailable};
 use self::images::Images;
+use self::inspection::{UNSET_TIME, has_ended, has_run};
 use self::name_server::FirewallCheck;
 use self::project_network::MayHaveNetworks;
 pub use self::project_network::ProjectSettings;
@@ -68,7 +68,9 @@ use crate::proxy::ResolverClient;
 use platformd_base::env;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::stored_image::is_in_cluster_registry;
-use platformd_core::domain::{AgentId, CheckCommand, ImageName, LaunchContainer, TaskId, TaskLaunch};
+use platformd_core::domain::{
+    AgentId, CheckCommand, ImageName, LaunchContainer, TaskId, TaskLaunch, Timestamp,
+};
 use platformd_core::protocol::ExecRequest;
 
 /// A task directory with this file belongs to the process driver.
@@ -506,6 +508,10 @@ impl TaskDriver for DockerDriver {
         .boxed()
     }
 
+    fn output_kept_since<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Timestamp>> {
+        async move { inspection::output_kept_since(&self.find(handle).await.ok()?.inspect) }.boxed()
+    }
+
     fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
         async move { self.engine.usage(&self.find(handle).await.ok()?.id).await.ok()? }.boxed()
     }
@@ -566,24 +572,6 @@ fn is_started_by(agent: &AgentId, task: &TaskId, inspect: &ContainerInspectRespo
     let has_label =
         |name, value: &str| labels.and_then(|labels| labels.get(name)).is_some_and(|found| found == value);
     has_label(LABEL_AGENT, agent.as_str()) && has_label(LABEL_TASK, task.as_str())
-}
-
-/// Docker's value for an unset time.
-const UNSET_TIME: &str = "0001-01-01T00:00:00Z";
-
-fn has_run(inspect: &ContainerInspectResponse) -> bool {
-    let started = inspect.state.as_ref().and_then(|state| state.started_at.as_deref());
-    started.is_some_and(|at| !at.is_empty() && at != UNSET_TIME)
-}
-
-fn has_ended(inspect: &ContainerInspectResponse) -> bool {
-    let is_alive = |state: &ContainerState| {
-        use bollard::models::ContainerStateStatusEnum::{RUNNING, STOPPING};
-        // Podman clears the flags as soon as it has sent the stop signal.
-        [state.running, state.paused, state.restarting].contains(&Some(true))
-            || matches!(state.status, Some(RUNNING | STOPPING))
-    };
-    has_run(inspect) && !inspect.state.as_ref().is_some_and(is_alive)
 }
 
 fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {

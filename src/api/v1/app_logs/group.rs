@@ -9,6 +9,7 @@ use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId};
 use platformd_core::state::ClusterState;
 
+#[derive(Clone)]
 pub(super) struct Group {
     id: AppId,
     /// The first [`INSTANCES_MAX`] apps with their paths below the group, which end in the names of their services.
@@ -32,10 +33,13 @@ impl Group {
         self.names.keys()
     }
 
-    /// The name of the task's app, padded to the longest name, and a space.
-    pub(super) fn column(&self, task: &TaskId) -> String {
+    /// The name of the app, which may be deleted, padded to the longest name, and a space.
+    pub(super) fn column(&self, app: Option<&AppId>) -> String {
         let width = self.names.values().map(String::len).max().unwrap_or(0);
-        format!("{:width$} ", task.app().and_then(|app| self.names.get(&app)).map_or("", String::as_str))
+        let name = app.and_then(|app| {
+            self.names.get(app).map(String::as_str).or(app.as_str().get(self.id.as_str().len() + 1..))
+        });
+        format!("{:width$} ", name.unwrap_or_default())
     }
 
     /// The tasks that the output of each app has. If there are too many, each app keeps the same number.

@@ -1,0 +1,138 @@
+//! `GET /v1/tasks/{id}/logs` of an agent.
+
+use std::collections::VecDeque;
+use std::io;
+
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+
+use super::{Context, not_found};
+use crate::core::secret_mask::SecretMask;
+use crate::driver::{DriverError, OutputLine, OutputRange, TaskHandle, deletion_note};
+use platformd_core::domain::TaskId;
+use platformd_core::protocol::logs::LineFilter;
+
+/// A tail of filtered lines is collected in memory.
+const TAIL_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct LogRange {
+    follow: bool,
+    tail: Option<u32>,
+    /// Time in Marathon's format.
+    since: Option<String>,
+    until: Option<String>,
+    grep: Option<String>,
+    /// Whether each line starts with the time at which it was written.
+    timestamps: bool,
+    /// Whether to hide the task's secrets.
+    masked: bool,
+}
+
+/// stdout and stderr of a process or container, in the order in which they were written.
+pub(super) async fn stream(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    Query(range): Query<LogRange>,
+) -> Response {
+    let filter =
+        match LineFilter::parse(range.since.as_deref(), range.until.as_deref(), range.grep.as_deref()) {
+            Ok(filter) => filter,
+            Err(text) => return (StatusCode::BAD_REQUEST, text + "\n").into_response(),
+        };
+    let task = context.view.executor_or_task(&TaskId::new(id.as_str()));
+    let record = context.view.task(&task);
+    let mask = record.as_ref().filter(|_| range.masked).map(|record| SecretMask::of(&record.launch));
+    if range.masked && mask.is_none() {
+        return not_found(format!("the secrets of task {id:?} are no longer known; omit 'masked'"));
+    }
+    // The output of the latest tasks is kept for some time after they were removed.
+    let removed = || TaskHandle::new(task);
+    let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
+        return not_found(format!("task {id:?} has not started yet"));
+    };
+    let with_times = range.timestamps;
+    // The driver would count the lines that the filter drops.
+    let own_tail = range.tail.filter(|_| filter.is_selective() && !range.follow);
+    let range = OutputRange { follow: range.follow, tail: range.tail.xor(own_tail), since: filter.since };
+    let mut note = None;
+    if filter.since.is_some() || filter.is_selective() {
+        let kept_since =
+            context.driver.output_kept_since(&handle).await.filter(|at| filter.begins_before(*at));
+        note = kept_since.map(|at| OutputLine {
+            at: filter.since,
+            is_stderr: true,
+            text: deletion_note(at).into(),
+        });
+    }
+    match context.driver.output(&handle, range).await {
+        Ok(output) => {
+            let select = move |mut lines: Vec<OutputLine>| {
+                lines.retain(|line| filter.matches(line.at, &line.text));
+                lines
+            };
+            let output = match own_tail {
+                Some(count) => {
+                    last_lines(output.map_ok(select), count, |line| line.text.len()).into_stream().boxed()
+                }
+                None => output.map_ok(select).boxed(),
+            };
+            let output = stream::iter(note.map(|line| Ok(vec![line]))).chain(output);
+            let mut unfinished = None;
+            let mut format = move |lines: &[OutputLine]| {
+                let bytes = format_lines(lines, with_times, &mut unfinished);
+                let Some(mask) = &mask else { return bytes };
+                let mut text = String::from_utf8_lossy(&bytes).into_owned();
+                mask.apply(&mut text);
+                text.into()
+            };
+            let text = output.map(move |lines| lines.map(|lines| format(&lines)));
+            ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
+        }
+        Err(DriverError::Missing) => {
+            not_found(format!("task {id:?} is not on this agent, or its output was deleted"))
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
+}
+
+/// `unfinished` is the previous line if it had no line break.
+fn format_lines(lines: &[OutputLine], with_times: bool, unfinished: &mut Option<OutputLine>) -> Bytes {
+    let mut text = Vec::with_capacity(lines.iter().map(|line| line.text.len() + 32).sum());
+    for line in lines {
+        // The rest of a line that was cut has the time of its beginning.
+        if unfinished.take_if(|last| (last.at, last.is_stderr) != (line.at, line.is_stderr)).is_some() {
+            text.push(b'\n');
+        }
+        if with_times && unfinished.is_none() {
+            // A dash if the time is unknown, so that every line has the same fields.
+            text.extend_from_slice(line.at.map_or("- ".to_owned(), |at| format!("{at} ")).as_bytes());
+        }
+        text.extend_from_slice(&line.text);
+        *unfinished = (!line.text.ends_with(b"\n")).then(|| line.clone());
+    }
+    text.into()
+}
+
+/// The last `count` of the lines. `length` tells how much memory one refers to.
+pub(super) async fn last_lines<T>(
+    mut batches: impl Stream<Item = io::Result<Vec<T>>> + Unpin,
+    count: u32,
+    length: fn(&T) -> usize,
+) -> io::Result<Vec<T>> {
+    let (mut last, mut bytes) = (VecDeque::new(), 0);
+    while let Some(batch) = batches.try_next().await? {
+        bytes += batch.iter().map(length).sum::<usize>();
+        last.extend(batch);
+        while last.len() > count as usize || bytes + last.len() * size_of::<T>() > TAIL_BYTES_MAX {
+            bytes -= last.pop_front().as_ref().map_or(0, length);
+        }
+    }
+    Ok(last.into())
+}
