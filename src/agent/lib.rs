@@ -31,6 +31,8 @@ mod operations;
 mod past_lines;
 #[cfg(not(feature = "sim"))]
 mod proxy;
+#[cfg(not(feature = "sim"))]
+mod request_log;
 mod routes;
 #[cfg(not(feature = "sim"))]
 pub mod shim;
@@ -239,6 +241,11 @@ pub trait HostProxy: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Where the proxy logs requests.
+    fn requests_dir(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Adds the proxy's metrics.
     fn sample(&self, samples: &mut Samples);
 }
@@ -282,7 +289,10 @@ impl Agent {
         let path = data_dir.path().to_owned();
         let (checkpoints, records) = Checkpoints::load(&path)
             .map_err(|source| AgentError::Checkpoints { path: path.clone(), source })?;
-        let view = Arc::new(AgentView::default());
+        let mut view = AgentView::default();
+        view.requests_dir =
+            dependencies.proxy.as_ref().filter(|_| settings.updates_proxy).and_then(|it| it.requests_dir());
+        let view = Arc::new(view);
         records.iter().for_each(|record| view.set_task(record));
         let (results, inputs) = mpsc::channel(INPUTS_MAX);
         let clock = Arc::clone(&dependencies.clock);

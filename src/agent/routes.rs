@@ -84,6 +84,7 @@ pub fn router(
     #[cfg(not(feature = "sim"))]
     let router = router
         .route("/v1/ended-output", get(past::ended_output))
+        .route("/v1/requests", get(past::requests))
         .route("/v1/volumes/{id}", get(volumes::export).put(volumes::import))
         .route("/v1/volume-jobs/{id}", get(volume_jobs::show).put(volume_jobs::start));
     router

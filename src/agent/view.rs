@@ -33,6 +33,8 @@ pub struct AgentView {
     /// Why no output reaches the log sink.
     pub(super) log_sink_problem: watch::Sender<Option<String>>,
     pub machine_usage: watch::Sender<Option<Arc<MachineUsage>>>,
+    /// `None` unless this agent reports for the proxy of its host.
+    pub requests_dir: Option<std::path::PathBuf>,
     refusal: RwLock<Option<String>>,
 }
 

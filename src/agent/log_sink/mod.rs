@@ -7,6 +7,8 @@
 mod buffer;
 mod collect;
 mod encode;
+#[cfg(not(feature = "sim"))]
+mod requests;
 mod send;
 mod target;
 
@@ -70,8 +72,14 @@ impl LogSink {
                     let _never_closed = targets.wait_for(Option::is_some).await.map(drop);
                     since = now();
                 }
+                let requests = async {
+                    #[cfg(not(feature = "sim"))]
+                    requests::run(&view, &self.buffer, since).await;
+                    std::future::pending::<()>().await;
+                };
                 tokio::select! {
                     () = collect::run(Arc::clone(&view), Arc::clone(&driver), &self.buffer, since) => return,
+                    () = requests => {}
                     () = send::run(self.target.subscribe(), &agent, &self.buffer, &view.log_sink_problem) => {}
                     _ = async { targets.wait_for(Option::is_none).await.map(drop) } => {}
                 }

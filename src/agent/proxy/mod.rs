@@ -482,6 +482,10 @@ impl ProxyClient {
 }
 
 impl HostProxy for ProxyClient {
+    fn requests_dir(&self) -> Option<PathBuf> {
+        Some(self.settings.dir.join(platformd_core::protocol::request_files::DIR))
+    }
+
     fn update_routes(&self, routes: Routes) {
         self.update(|table| self.merge(table, routes));
         self.changed.notify_one();

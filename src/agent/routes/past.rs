@@ -16,6 +16,7 @@ use super::{Context, FromMaster};
 use crate::driver::KEPT_OUTPUT_DIR;
 use crate::driver::kept_output::history;
 use crate::past_lines::{PastLine, Selection, Source, merge};
+use crate::request_log;
 use platformd_base::env;
 use platformd_core::protocol::logs::LineFilter;
 
@@ -73,6 +74,15 @@ pub(super) async fn ended_output(
         })));
         sources
     })
+}
+
+pub(super) async fn requests(
+    _: FromMaster,
+    State(context): State<Context>,
+    Query(query): Query<PastQuery>,
+) -> Result<Body, Refusal> {
+    let (selection, dir) = (query.selection()?, context.view.requests_dir.clone());
+    respond(&query, move || dir.map(|dir| request_log::sources(&dir, &selection, false)).unwrap_or_default())
 }
 
 /// Responds before `open` runs, which may read many files.

@@ -2,6 +2,7 @@
 
 mod group;
 mod past;
+pub(super) mod requests;
 
 use std::collections::BTreeSet;
 use std::future::ready;

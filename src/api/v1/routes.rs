@@ -71,6 +71,11 @@ pub(crate) fn all() -> Vec<Route> {
             .query(LOG_QUERY)
             .ok(TEXT)
             .served_by(AnyMaster),
+        route("GET /v1/apps/{app}/requests", Deploy, app_logs::requests::stream, "Read the log of requests")
+            .scoped(Path)
+            .query("follow tail since until grep")
+            .ok(TEXT)
+            .served_by(AnyMaster),
         route("PUT /v1/apps/{app}/autoscaling", Deploy, super::autoscaling::put, "Scale an app by its load")
             .scoped(Handler)
             .body("AutoscalePolicy")

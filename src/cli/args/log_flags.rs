@@ -11,6 +11,9 @@ pub struct LogFlags {
     /// Print the output of the last task that failed or ended; for an instance, that of its task before the current one
     #[arg(short, long, conflicts_with = "follow")]
     pub previous: bool,
+    /// Print the failed and slow HTTP requests: time, client, host, method, path, status, duration, instance, X-Request-Id
+    #[arg(long, conflicts_with = "previous")]
+    pub requests: bool,
     #[command(flatten)]
     pub range: LogRange,
     /// Only output up to TIME; includes replaced instances

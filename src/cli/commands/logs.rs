@@ -17,14 +17,22 @@ pub(crate) enum Source {
 
 pub(crate) async fn logs(master: &MasterClient, flags: &LogFlags) -> Result<(), ExitError> {
     let path = match find(master, &flags.name).await? {
+        Source::Task(_) if flags.requests => {
+            return Err(ExitError::new(
+                exit_code::USAGE,
+                "--requests needs an app; find an instance in its log with --grep",
+            ));
+        }
         Source::Task(task) => format!("/v1/tasks/{}", encode_segment(&task)),
         Source::App(app) | Source::Group(app) => format!("/v1/apps{app}"),
     };
-    let mut query = query(&flags.range);
+    let resource = if flags.requests { "requests" } else { "logs" };
+    // Requests always have their time.
+    let mut query = query(&LogRange { timestamps: flags.range.timestamps && !flags.requests, ..flags.range });
     query.extend(flags.previous.then_some("&previous=true"));
     query.extend(flags.until.map(|until| format!("&until={until}")));
     query.extend(flags.grep.as_deref().map(|grep| format!("&grep={}", encode_segment(grep))));
-    print_stream(master, get_stream(master, &format!("{path}/logs?{query}")).await?).await
+    print_stream(master, get_stream(master, &format!("{path}/{resource}?{query}")).await?).await
 }
 
 /// Finds an app, a group, or a task by its id, by the short id of its instance, or as `FRAMEWORK/TASK`.

@@ -58,6 +58,7 @@ pub mod readiness_check;
 mod receiver_kind;
 mod registry_login;
 pub mod release;
+pub mod request_log;
 pub mod residency;
 pub mod resources;
 pub mod role;

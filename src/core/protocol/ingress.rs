@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::domain::HostRoute;
 use crate::domain::Protection;
 pub use crate::domain::machine_ports::SharedPort;
+use crate::domain::request_log::RequestLogging;
 
 /// Who reaches the instances behind a service port, and under which names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,9 @@ pub struct Exposure {
     /// Requests for `hosts` are never redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_plain_http: bool,
+    /// Proxies below level 7 ignore it, and log nothing.
+    #[serde(skip_serializing_if = "RequestLogging::is_default")]
+    pub request_logging: RequestLogging,
 }
 
 /// Changes that belong to no single service port. A full table of routes keeps what is not mentioned here.

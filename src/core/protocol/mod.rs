@@ -19,6 +19,7 @@ mod ingress;
 pub mod logs;
 mod measurements;
 mod projects;
+pub mod request_files;
 mod request_result;
 mod resolver;
 mod routes;

@@ -3,6 +3,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
 use hyper::header::{self, HeaderValue};
@@ -16,12 +17,14 @@ use super::failure::Failure;
 use super::forward::{Exchange, forward};
 use super::instance_stream::InstanceStream;
 use super::outcome::Tally;
+use super::request_log::{LoggedRequest, RequestEnd};
 use super::response_body::{Content, Reply, ResponseBody};
 use super::sticky::Session;
 use super::upload::Upload;
 use super::upstream::OpenRequest;
 use super::{grpc, headers, tunnel};
 use platformd_base::env;
+use platformd_core::domain::request_log::LoggedRequests;
 use platformd_core::protocol::{RequestResult, TrafficMode};
 
 /// # Errors
@@ -55,14 +58,20 @@ pub async fn respond(
                 (routed, is_grpc)
             }
         };
-        let (guard, is_sticky) = {
+        let (guard, is_sticky, is_logged) = {
             let routes = service.routes();
-            (routes.guard.clone(), routes.is_sticky)
+            (routes.guard.clone(), routes.is_sticky, routes.logging.requests != LoggedRequests::None)
         };
+        let logged = is_logged.then(|| LoggedRequest::begin(client, &mut request));
         if let Some(guard) = guard {
             let (uri, address) = (request.uri().clone(), client.origin(request.headers()));
             // Boxed, so that requests to other ports do not carry this future.
             if let Err(reply) = Box::pin(guard.admit(uri.path(), request.headers_mut(), address)).await {
+                if let Some(logged) = logged {
+                    let (result, status) =
+                        (RequestResult::of_status(reply.status().as_u16()), Some(reply.status()));
+                    logged.end(&service, RequestEnd { result, status, time: Duration::ZERO, task: None });
+                }
                 break 'result Err(reply);
             }
         }
@@ -75,7 +84,7 @@ pub async fn respond(
         if is_grpc && grpc::prepare(&mut request).is_none() {
             break 'result Err(Reply::error(StatusCode::BAD_REQUEST, "expected a valid Host header"));
         }
-        let mut tally = Tally::begin(service);
+        let mut tally = Tally::begin(service, logged);
         let request = request.map(|body| Upload::of(body, client));
         let exchange =
             forward(client, &mut tally, is_grpc, session.as_ref().and_then(|it| it.instance), request).await;
@@ -90,6 +99,7 @@ pub async fn respond(
             Ok(response) => break 'result Ok(Content::counted(response, tally, is_call && is_http2)),
             Err(failure) => failure,
         };
+        tally.set_status(failure.status());
         let is_clients_fault = matches!(failure, Failure::InvalidRequestBody);
         tally.end(if is_clients_fault { RequestResult::Cancelled } else { RequestResult::Failed });
         if is_http2 && matches!(failure, Failure::Refused) {

@@ -38,6 +38,7 @@ mod project_names;
 mod project_table;
 mod projects;
 mod replay;
+mod request_log;
 mod reset;
 mod response_body;
 mod router;
@@ -70,10 +71,11 @@ use self::handover::{Handover, PreviousProxy};
 pub use self::ingress_table::IngressSettings;
 use self::ingress_table::IngressTable;
 use self::name_server::NameServer;
+use self::request_log::RequestFiles;
 use self::table::RoutingTable;
 use self::workers::{Shared, Workers};
 use platformd_base::env;
-use platformd_core::protocol::{ProxyReport, Routes, resolver_socket};
+use platformd_core::protocol::{ProxyReport, Routes, request_files, resolver_socket};
 
 /// Maximum number of routing tables that wait to be applied.
 const QUEUED_ROUTES_MAX: usize = 16;
@@ -127,7 +129,10 @@ async fn serve(
     ingress: IngressSettings,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ProxyError> {
-    let shared = Arc::new(Shared::new(env::open_files::client_connections_max(), ingress.is_enabled()));
+    let files =
+        RequestFiles::start(socket.with_file_name(request_files::DIR)).map_err(ProxyError::Threads)?;
+    let shared =
+        Arc::new(Shared::new(env::open_files::client_connections_max(), ingress.is_enabled(), files));
     let ingress = IngressTable::new(ingress, shared.ingress_connections.max).map_err(ProxyError::Tls)?;
     let workers = Workers::start(listen, Arc::clone(&shared)).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers, ingress);

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use tokio::time::Instant;
 
+use super::request_log::{LoggedRequest, RequestEnd};
 use super::service::Service;
 use super::statistics::AttemptEnd;
 use super::upstream::Upstream;
@@ -22,11 +24,25 @@ pub struct Tally {
     /// The result if the response is complete. `None` until it has a head.
     of_head: Option<RequestResult>,
     result: Option<RequestResult>,
+    logged: Option<LoggedRequest>,
+    /// The instance of the latest failed attempt.
+    failed_instance: Option<Arc<Upstream>>,
+    /// The status that the client gets, and the time until then.
+    response: Option<(StatusCode, Duration)>,
 }
 
 impl Tally {
-    pub fn begin(service: Arc<Service>) -> Self {
-        Self { service, started_at: Instant::now(), instance: None, of_head: None, result: None }
+    pub fn begin(service: Arc<Service>, logged: Option<LoggedRequest>) -> Self {
+        Self {
+            service,
+            started_at: Instant::now(),
+            instance: None,
+            of_head: None,
+            result: None,
+            logged,
+            failed_instance: None,
+            response: None,
+        }
     }
 
     /// Counts the request for an instance. Another try with the same instance is the same attempt.
@@ -41,7 +57,12 @@ impl Tally {
     pub fn fail_attempt(&mut self) {
         if let Some(instance) = self.instance.take() {
             instance.attempts.end(AttemptEnd::Error);
+            self.failed_instance = Some(instance);
         }
+    }
+
+    pub fn set_status(&mut self, status: StatusCode) {
+        self.response = Some((status, self.started_at.elapsed()));
     }
 
     pub fn set_head(&mut self, result: RequestResult) {
@@ -67,6 +88,12 @@ impl Drop for Tally {
             Some(_) | None => RequestResult::Cancelled,
         });
         self.service.counts.count(result);
+        if let Some(logged) = &self.logged {
+            let (status, time) = self.response.unzip();
+            let time = time.unwrap_or_else(|| self.started_at.elapsed());
+            let task = self.instance.as_ref().or(self.failed_instance.as_ref()).map(|it| &it.endpoint.task);
+            logged.end(&self.service, RequestEnd { result, status, time, task });
+        }
         let Some(instance) = &self.instance else { return };
         match result {
             RequestResult::Abandoned => instance.attempts.end(AttemptEnd::Abandoned),

@@ -33,29 +33,37 @@ impl Reply {
         Self::Error(status, format!("{reason}\n"))
     }
 
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Self::Error(status, _) => *status,
+            Self::Text(_) | Self::FailedCall(_) => StatusCode::OK,
+            Self::PasswordNeeded => StatusCode::UNAUTHORIZED,
+            Self::Redirect(..) => StatusCode::PERMANENT_REDIRECT,
+        }
+    }
+
     pub fn into_response(self, has_body: bool) -> Response<Content> {
         let mut response = Response::new(());
+        *response.status_mut() = self.status();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        let (status, text) = match self {
-            Self::Error(status, text) => (status, text),
-            Self::Text(text) => (StatusCode::OK, text),
+        let text = match self {
+            Self::Error(_, text) | Self::Text(text) => text,
             Self::PasswordNeeded => {
                 let challenge = HeaderValue::from_static("Basic realm=\"Protected\", charset=\"UTF-8\"");
                 headers.insert(header::WWW_AUTHENTICATE, challenge);
-                (StatusCode::UNAUTHORIZED, "a user and a password are needed\n".to_owned())
+                "a user and a password are needed\n".to_owned()
             }
             Self::Redirect(location, note) => {
                 headers.insert(header::LOCATION, location);
-                (StatusCode::PERMANENT_REDIRECT, note.to_owned())
+                note.to_owned()
             }
             Self::FailedCall(reason) => {
                 headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));
                 headers.extend(grpc::unavailable(&reason));
-                (StatusCode::OK, String::new())
+                String::new()
             }
         };
-        *response.status_mut() = status;
         response.map(|()| Content::text(if has_body { text } else { String::new() }))
     }
 }
@@ -81,6 +89,7 @@ impl Content {
     /// Lets the body of an instance's response decide the result of its request.
     pub fn counted(mut response: Response<Self>, mut tally: Tally, is_call: bool) -> Response<Self> {
         let status = grpc::status(response.headers()).filter(|_| is_call);
+        tally.set_status(response.status());
         tally.set_head(match status {
             Some(status) if grpc::is_server_fault(status) => RequestResult::GrpcError,
             _ => RequestResult::of_status(response.status().as_u16()),

@@ -14,6 +14,7 @@ use super::private::PrivateClients;
 use super::statistics::{RequestCounts, ResponseTimes};
 use super::upstream::{OpenRequest, Upstream};
 use platformd_core::domain::AppId;
+use platformd_core::domain::request_log::RequestLogging;
 use platformd_core::protocol::TrafficMode;
 
 /// Maximum attempts to choose an instance. An attempt fails only if the instance left the table at that moment.
@@ -45,6 +46,7 @@ pub struct ActiveRoutes {
     pub guard: Option<Arc<Guard>>,
     pub is_sticky: bool,
     pub keeps_plain_http: bool,
+    pub logging: RequestLogging,
     pub balancer: Balancer,
 }
 

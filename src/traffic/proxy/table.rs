@@ -447,6 +447,7 @@ fn active_routes(routes: &ServiceRoutes, balancer: Balancer, guard: Option<Arc<G
         guard,
         is_sticky: routes.exposure.is_sticky,
         keeps_plain_http: routes.exposure.keeps_plain_http,
+        logging: routes.exposure.request_logging,
         app: routes.app.clone(),
         mode: routes.mode,
         is_private: routes.exposure.is_private,

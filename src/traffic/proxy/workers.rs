@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::handover::SharedSocket;
 use super::listener::{Frontend, Listener, Listeners, PortFrontend};
 use super::private::PrivateClients;
+use super::request_log::RequestFiles;
 use super::udp;
 use platformd_core::protocol::ContainerNetwork;
 
@@ -48,6 +49,7 @@ pub struct Shared {
     pub ingress_connections: Limit,
     pub udp_flows: Limit,
     pub private_clients: Arc<PrivateClients>,
+    pub request_files: RequestFiles,
     /// Cancelled when the proxy stops. Parent of all [`super::service::Service::closed`].
     pub closed: CancellationToken,
     /// Cancelled when another proxy has taken over.
@@ -59,7 +61,7 @@ pub struct Shared {
 impl Shared {
     /// `capacity` is the number of client connections for which there are descriptors: each may need a second one for an
     /// instance, and as many again are left for listeners, idle connections and flows.
-    pub fn new(capacity: usize, has_ingress: bool) -> Self {
+    pub fn new(capacity: usize, has_ingress: bool, request_files: RequestFiles) -> Self {
         // Separate limits, so that the clients of one kind cannot keep out the others.
         let for_ingress = if has_ingress { capacity / 2 } else { 0 };
         Self {
@@ -67,6 +69,7 @@ impl Shared {
             ingress_connections: Limit::new(for_ingress),
             udp_flows: Limit::new(capacity / 2),
             private_clients: Arc::default(),
+            request_files,
             closed: CancellationToken::new(),
             replaced: CancellationToken::new(),
             is_replaced: AtomicBool::new(false),

@@ -3,6 +3,7 @@
 use super::{VIOLATIONS_MAX, front_door, shortened};
 use crate::domain::host_route::entries;
 use crate::domain::protection::FRONT_DOOR_LABELS;
+use crate::domain::request_log::{REQUEST_LOG_LABEL, RequestLogging};
 use crate::domain::routed_port::OWN_PREFIX;
 use crate::domain::{HOST_ROUTES_MAX, HostRoute, Port, PortProtocol, RunSpec, TrafficMode, Violation};
 
@@ -31,6 +32,11 @@ fn violations(spec: &RunSpec) -> Vec<Violation> {
         hosts += if matches!(name, "HOST" | "REDIRECT_FROM") { entries(value).count() } else { 0 };
         let problem = check(spec, (index, name), value).err();
         found.extend(problem.map(|message| Violation::new(format!("/labels/{label}"), message)));
+    }
+    if let Some(value) = spec.labels.get(REQUEST_LOG_LABEL).filter(|it| RequestLogging::parse(it).is_none()) {
+        let message =
+            format!("expected 'problems', 'all', either with ',sink', or 'off', not '{}'", shortened(value));
+        found.push(Violation::new(format!("/labels/{REQUEST_LOG_LABEL}"), message));
     }
     found.extend(front_door::ways_around(spec));
     if hosts > HOST_ROUTES_MAX {
