@@ -157,6 +157,9 @@ impl ClusterServer {
                     }
                 }
                 Ok((connection, Purpose::MasterImages)) => drop(self.images.serve_master(connection).await),
+                Ok((connection, Purpose::Usage)) => {
+                    drop(timeout(DIAL_TIMEOUT, self.send_usage(connection)).await);
+                }
                 // The sender limits its connections, and so the number that wait here.
                 Ok((connection, Purpose::Api)) => drop(self.api.send((connection.into_stream(), peer)).await),
                 Ok((_, Purpose::Exec)) => {
@@ -176,6 +179,11 @@ impl ClusterServer {
             () = serving => {}
             () = self.shutdown.cancelled() => {}
         }
+    }
+
+    async fn send_usage(&self, mut connection: Connection) -> io::Result<()> {
+        let Some(age) = connection.receive::<Duration>().await? else { return Ok(()) };
+        connection.send(&self.dispatcher.measurements().summaries(age, Instant::now())).await
     }
 
     async fn serve_master(&self, connection: Connection) {

@@ -153,6 +153,17 @@ pub async fn start_for_hosts(
         let reporting = shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)));
         supervisor.spawn("checks of settings", reporting);
     }
+    #[cfg(not(feature = "sim"))]
+    {
+        let (store, clock, measurements) =
+            (Arc::clone(&store), Arc::clone(&clock), dispatcher.measurements());
+        let recorder =
+            super::usage_week::UsageRecorder { store, measurements, security: security.clone(), clock };
+        supervisor.spawn(
+            "usage recorder",
+            shutdown.clone().run_until_cancelled_owned(recorder.run(data_dir.clone())),
+        );
+    }
     let mut controllers = ControllerManager {
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),

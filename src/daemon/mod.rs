@@ -40,6 +40,8 @@ mod secrets;
 #[cfg(not(feature = "sim"))]
 mod signals;
 mod supervisor;
+#[cfg(not(feature = "sim"))]
+mod usage_week;
 
 #[cfg(not(feature = "sim"))]
 pub(crate) use leftovers::remove_leftovers;

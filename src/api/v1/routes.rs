@@ -452,9 +452,11 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app stale")
             .ok("Usage"),
-        route("GET /v1/usage/history", View, super::history::show, "Show usage and traffic of the last hour")
+        route("GET /v1/usage/history", View, super::history::show, "Show past usage and traffic")
             .scoped(Filtered)
             .query("app")
+            .parameter("group", STRING, "The sum of the apps of this project or group")
+            .parameter("range", STRING, "hour (the default), day or week")
             .ok("UsageHistory"),
         route("GET /v1/usage/machines", View, usage::list_machines, "Show the memory and disks of machines")
             .scoped(Filtered)

@@ -80,6 +80,8 @@ pub enum Purpose {
     AgentImages,
     /// Between two masters, which copy the blobs of stored images.
     MasterImages,
+    /// From a master that fetches recent usage from the leader. From level 7 on.
+    Usage,
 }
 
 impl Purpose {
@@ -91,6 +93,7 @@ impl Purpose {
             Self::Api => b'H',
             Self::AgentImages => b'I',
             Self::MasterImages => b'L',
+            Self::Usage => b'U',
         }
     }
 
@@ -100,22 +103,30 @@ impl Purpose {
         match self {
             Self::Masters => 16 << 10,
             Self::Agent => 1 << 10,
-            Self::Exec | Self::AgentImages | Self::MasterImages => 16 << 10,
+            Self::Exec | Self::AgentImages | Self::MasterImages | Self::Usage => 16 << 10,
             Self::Api => 0,
         }
     }
 
     fn frame_bytes_max(self) -> usize {
         match self {
-            Self::Masters | Self::Agent | Self::MasterImages => FRAME_BYTES_MAX,
+            Self::Masters | Self::Agent | Self::MasterImages | Self::Usage => FRAME_BYTES_MAX,
             Self::Exec | Self::Api | Self::AgentImages => EXEC_FRAME_BYTES_MAX,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Masters, Self::Agent, Self::Exec, Self::Api, Self::AgentImages, Self::MasterImages]
-            .into_iter()
-            .find(|purpose| purpose.byte() == byte)
+        [
+            Self::Masters,
+            Self::Agent,
+            Self::Exec,
+            Self::Api,
+            Self::AgentImages,
+            Self::MasterImages,
+            Self::Usage,
+        ]
+        .into_iter()
+        .find(|purpose| purpose.byte() == byte)
     }
 }
 

@@ -258,7 +258,7 @@ impl Acceptor {
         let (mut connection, purpose) = Connection::read_preamble(stream).await?;
         let is_master = self.masters.is_known(&peer_key);
         let is_for_masters = match purpose {
-            Purpose::Masters | Purpose::Api | Purpose::MasterImages => true,
+            Purpose::Masters | Purpose::Api | Purpose::MasterImages | Purpose::Usage => true,
             Purpose::Agent | Purpose::Exec | Purpose::AgentImages => false,
         };
         if is_master != is_for_masters {

@@ -51,6 +51,11 @@ pub enum DeploymentExtra {
 }
 
 impl ClusterState {
+    /// Of all projects.
+    pub fn all_releases(&self) -> impl Iterator<Item = (&AppId, &Release)> {
+        self.releases.iter().map(|((project, _), release)| (project, &**release))
+    }
+
     /// The oldest first.
     pub fn releases_of(&self, project: &AppId) -> Vec<&Release> {
         let rows = self.releases.range_from(&(project.clone(), 0));

@@ -1,5 +1,5 @@
 //! What agents and proxies have measured, in the memory of the leader. None of it enters the log, and a new leader begins
-//! with nothing.
+//! with only the coarse `week`.
 //!
 //! `series` keeps the rare reports about all apps, for graphs, metrics and error rates. `watched` keeps the frequent ones
 //! about apps whose upgrade is judged or that are autoscaled. Times are monotonic, so a change of the clock moves nothing.
@@ -7,10 +7,11 @@
 mod error_window;
 mod series;
 mod watched;
+mod week;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use self::series::AllSeries;
 pub use self::series::{AppTotals, HISTORY, Point, Rates, STEP};
 use self::watched::WatchedApps;
+pub use self::week::{PERIOD, Summary, WEEK, WeekFiles};
 use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AppId, AutoscaleStatus, ErrorRate, Load, VersionErrorRates};
 use platformd_core::protocol::{
@@ -35,6 +37,8 @@ const RECENT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct Measurements {
+    /// Not set in the simulator.
+    pub week: OnceLock<WeekFiles>,
     plan: watch::Sender<Arc<MeasurementPlan>>,
     series: Mutex<AllSeries>,
     /// Locked before `series` where both are needed.
@@ -114,6 +118,11 @@ impl Measurements {
     /// The points of the last [`HISTORY`], oldest first; without `app` those of the whole cluster.
     pub fn history(&self, app: Option<&AppId>, now: Instant) -> Vec<Point> {
         lock(&self.series).history(app, now)
+    }
+
+    /// Of the points that are younger than `age`.
+    pub fn summaries(&self, age: Duration, now: Instant) -> Vec<Summary> {
+        lock(&self.series).summaries(age, now)
     }
 
     /// The latest report of each agent.

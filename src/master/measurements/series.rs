@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error_window::ErrorWindow;
+use super::week::Summary;
 use platformd_core::domain::{AgentId, AppId, ErrorRate};
 use platformd_core::protocol::{REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN, RequestTotals, UsageTotals};
 use platformd_core::state::ClusterState;
@@ -17,7 +18,7 @@ pub const STEP: Duration = REPORT_INTERVAL_MIN;
 pub const HISTORY: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of apps with a history, which takes up to 40 KiB each.
-const HISTORIES_MAX: usize = 1_000;
+pub(super) const HISTORIES_MAX: usize = 1_000;
 
 /// For how long error rates are kept.
 const ERRORS_KEPT: Duration = Duration::from_secs(35 * 60);
@@ -56,12 +57,22 @@ impl Rates {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Point {
+pub struct Point<Time = Instant> {
     /// The same for the points of all apps in one step.
-    pub at: Instant,
+    pub at: Time,
     pub rates: Rates,
     /// The median and the 99th percentile of the response times, in microseconds.
     pub quantiles: Option<[u32; 2]>,
+}
+
+impl<Time> Point<Time> {
+    /// For two apps at one time. Quantiles cannot be added up, so the slower ones count.
+    #[must_use]
+    pub fn plus(mut self, other: Self) -> Self {
+        self.rates.add(&other.rates);
+        self.quantiles = self.quantiles.into_iter().chain(other.quantiles).max_by_key(|[_, slow]| *slow);
+        self
+    }
 }
 
 /// Sums since the start of this master, and the current memory.
@@ -221,6 +232,14 @@ impl AllSeries {
         let series = app.map_or(Some(&self.cluster), |app| self.apps.get(app));
         let points = series.into_iter().flat_map(|series| &series.points);
         points.filter(|point| now.duration_since(point.at) < HISTORY).copied().collect()
+    }
+
+    pub(super) fn summaries(&self, age: Duration, now: Instant) -> Vec<Summary> {
+        let all =
+            [(None, &self.cluster)].into_iter().chain(self.apps.iter().map(|(app, it)| (Some(app), it)));
+        let is_recent = |point: &&Point| now.duration_since(point.at) < age;
+        all.filter_map(|(app, series)| Summary::of(app, series.points.iter().rev().take_while(is_recent)))
+            .collect()
     }
 
     pub(super) fn totals(&self) -> BTreeMap<AppId, AppTotals> {
