@@ -19,8 +19,6 @@ const QUERY: &[Parameter] = &[
     ),
     ("app", STRING, "Only this app; for events also a group"),
     ("cas", NUMBER, "Only if the key has this ModifyIndex; 0: only if it does not exist"),
-    ("grep", STRING, "Only lines that match this regular expression"),
-    ("until", STRING, "Only lines up to this time"),
     ("cmd", STRING, "Only apps whose command contains this"),
     ("dryRun", FLAG, "Return the steps of the deployment, and change nothing"),
     (
@@ -34,6 +32,7 @@ const QUERY: &[Parameter] = &[
     ("follow", FLAG, "Continue with new output"),
     ("force", FLAG, "Replace running deployments of the same apps. Defaults to true when deleting an app"),
     ("format", STRING, "'text' returns only the state"),
+    ("grep", STRING, "Only lines that match this regular expression"),
     ("host", STRING, "Only tasks on this host"),
     ("id", STRING, "Only apps whose path contains this"),
     ("index", NUMBER, "Wait until the result is newer than this X-Consul-Index"),
@@ -61,11 +60,7 @@ const QUERY: &[Parameter] = &[
     ("run", STRING, "Only this run"),
     ("scale", FLAG, "Reduce the number of instances instead of replacing the tasks"),
     ("separator", STRING, "With keys: cut names after the next separator"),
-    (
-        "since",
-        STRING,
-        "Only entries after this time. Events also accept an event id, logs a number of seconds",
-    ),
+    ("since", STRING, "Only entries after this time. Events also accept an event id"),
     (
         "stale",
         FLAG,
@@ -76,6 +71,7 @@ const QUERY: &[Parameter] = &[
     ("tag", STRING, "Only instances with this tag. May be repeated"),
     ("tail", NUMBER, "Only the last lines"),
     ("timestamps", FLAG, "Start each line with its time"),
+    ("until", STRING, "Only lines up to this time"),
     ("user", STRING, "Also evaluate flags with a percentage rollout for this user"),
     ("wait", STRING, "With index: longest wait, such as 30s. 5m by default"),
     ("wipe", FLAG, "Delete the instances and create new ones, instead of relaunching their tasks"),

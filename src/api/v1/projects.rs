@@ -15,7 +15,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::route::Resource;
 use crate::server::write_request::{WriteRequest, deployment_response};
-use crate::wire::changes::{describe_preview, describe_start};
+use crate::wire::changes::{describe_preview, describe_start, release_changes};
 use crate::wire::decode::parse_body;
 use platformd_base::env::blocking;
 use platformd_core::api_types::definitions::{DeployResponse, Warning};
@@ -40,7 +40,14 @@ pub(super) async fn show(
 ) -> Result<Json<ProjectInfo>, ApiError> {
     let (id, view) = (parse_id(&resource)?, context.read(query.is_stale()).await?);
     let missing = ApiError::new(StatusCode::NOT_FOUND, format!("Project '{id}' does not exist"));
-    blocking(move || project_info(&view, &id)).await.map(Json).ok_or(missing)
+    let release = query.get("release").map(str::parse::<u32>).transpose();
+    let release = release
+        .map_err(|_| ApiError::new(StatusCode::BAD_REQUEST, "invalid 'release'; expected its number"))?;
+    let work = move || {
+        let changes = release.map(|number| release_changes(&view, &id, number));
+        Some(ProjectInfo { changes, ..project_info(&view, &id)? })
+    };
+    blocking(work).await.map(Json).ok_or(missing)
 }
 
 pub(super) async fn stop(

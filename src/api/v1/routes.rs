@@ -7,7 +7,9 @@ use super::{
 use crate::route::Permission::{Admin, Deploy, Public, View};
 use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
-use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
+use crate::route::{
+    BYTES, Dialect, DialectRules, FLAG, NUMBER, Route, STRING, TEXT, Wildcard, by_suffix, route,
+};
 use crate::v1::{
     apps, authority, certificates, frameworks, join, progress, projects, prometheus, quotas, recoveries,
     secrets, settings, volume_backups, volume_moves, volumes,
@@ -308,6 +310,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v1/projects/{group}", View, projects::show, "Show a project with its releases")
             .scoped(Path)
             .query("stale")
+            .parameter("release", NUMBER, "Also list what this release has changed")
             .ok("Project"),
         route("DELETE /v1/projects/{group}", Deploy, projects::delete, "Delete a project")
             .scoped(Handler)

@@ -1,5 +1,7 @@
 //! What a deployment changes, or would change.
 
+mod compose_keys;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
@@ -10,7 +12,7 @@ use platformd_core::api_types::definitions::{
 };
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{ActionKind, AppId, GroupSettings, RunSpec, SpecVersion};
-use platformd_core::state::{ClusterState, InstanceRow};
+use platformd_core::state::{ClusterState, InstanceRow, Release, ReleaseOutcome};
 use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
 
 /// Maximum number of listed fields per app.
@@ -88,21 +90,42 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
         (before != after).then(|| PlannedChange { is_group: true, ..change(id, before, after) })
     });
     let apps = preview.apps.iter().map(|it| {
-        let before = state.current(&it.app).map(|current| full_json(&it.app, &current.spec));
-        let after = it.spec.as_ref().map(|spec| full_json(&it.app, spec));
-        let secrets = match (state.current(&it.app), &it.spec) {
-            (Some(current), Some(new)) => changed_secrets(&current.spec, new),
-            _ => Vec::new(),
-        };
-        let mut planned = change(it.app.as_str(), before, after);
-        for spec in state.current(&it.app).map(|current| &current.spec).into_iter().chain(&it.spec) {
-            hide_secrets(spec, &mut planned.fields);
-        }
+        let planned =
+            app_change(&it.app, state.current(&it.app).map(|current| &current.spec), it.spec.as_ref());
         let has_failed = state.apps.get(&it.app).is_some_and(|row| row.has_failed_run)
             || state.app_instances(&it.app).any(|row| row.has_failed);
-        PlannedChange { replaces_instances: it.replaces_instances, has_failed, secrets, ..planned }
+        PlannedChange { replaces_instances: it.replaces_instances, has_failed, ..planned }
     });
     groups.chain(apps).collect()
+}
+
+/// What a release has changed, compared with the last one before it that succeeded.
+pub(crate) fn release_changes(state: &ClusterState, project: &AppId, number: u32) -> Vec<PlannedChange> {
+    let all = state.releases_of(project);
+    let Some(release) = all.iter().find(|it| it.number == number) else { return Vec::new() };
+    let previous = all.iter().rfind(|it| it.number < number && it.outcome == ReleaseOutcome::Succeeded);
+    let describe = |app: &AppId| {
+        let spec =
+            |release: &Release| Some(&state.versions.get(&(app.clone(), *release.apps.get(app)?))?.spec);
+        let before = if release.created.contains(app) { None } else { Some(spec(previous?)?) };
+        let after = if release.apps.contains_key(app) { Some(spec(release)?) } else { None };
+        Some(PlannedChange { replaces_instances: true, ..app_change(app, before, after) })
+    };
+    release.changed.iter().filter_map(describe).collect()
+}
+
+fn app_change(app: &AppId, before: Option<&RunSpec>, after: Option<&RunSpec>) -> PlannedChange {
+    let [from, to] = [before, after].map(|spec| spec.map(|spec| full_json(app, spec)));
+    let mut planned = change(app.as_str(), from, to);
+    if let Some((before, after)) = before.zip(after) {
+        hide_secrets(before, &mut planned.fields);
+        hide_secrets(after, &mut planned.fields);
+        planned.secrets = changed_secrets(before, after);
+        if after.is_compose_service() {
+            planned.summary = compose_keys::summarize(&planned, after);
+        }
+    }
+    planned
 }
 
 /// Differences end up in the logs of CI. A field that is secret in one version is hidden in both.
@@ -148,6 +171,7 @@ pub(crate) fn change(id: &str, before: Option<Value>, after: Option<Value>) -> P
         has_failed: false,
         fields,
         secrets: Vec::new(),
+        summary: Vec::new(),
     }
 }
 

@@ -111,6 +111,9 @@ pub struct PlannedChange {
     /// The names of the secrets and files that get another value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
+    /// For a service of a Compose file: `fields` and `secrets` in the words of that file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub summary: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]

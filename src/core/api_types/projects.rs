@@ -22,6 +22,9 @@ pub struct ProjectInfo {
     pub volume: Option<String>,
     /// The latest first.
     pub releases: Vec<ReleaseInfo>,
+    /// Those of the release that the request names. Leaves out apps whose versions are no longer stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Vec<super::definitions::PlannedChange>>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]

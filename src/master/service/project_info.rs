@@ -34,6 +34,7 @@ pub fn project_info(state: &ClusterState, project: &AppId) -> Option<ProjectInfo
         secrets: made_secrets(state, project),
         volume: state.project_volumes.get(project).map(|row| row.volume.to_string()),
         releases: releases.map(|release| release_info(state, project, release)).collect(),
+        changes: None,
     })
 }
 
