@@ -10,12 +10,12 @@ macro_rules! embed {
 const FILES: &[(&str, &[u8])] = embed! {
     "index.html" "icon.svg" "style.css"
     "actions.js" "api.js" "autoscaling.js" "boot.js" "brake.js" "colours.js" "controls.js" "datacenters.js" "deployment.js"
-    "dialog.js" "format.js" "graphs.js" "html.js" "login.js" "main.js" "palette.js" "problems.js" "resources.js" "router.js" "session.js" "status.js"
+    "dialog.js" "format.js" "graphs.js" "html.js" "login.js" "machines.js" "main.js" "palette.js" "problems.js" "resources.js" "router.js" "session.js" "status.js"
     "store.js" "topology.js"
     "views/agent.js" "views/agents.js" "views/app.js" "views/apps.js" "views/cluster.js" "views/edit.js"
     "views/events.js" "views/flags.js" "views/form.js" "views/frameworks.js" "views/hosts.js" "views/job-form.js"
     "views/jobs.js" "views/keys.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/quotas.js"
-    "views/reference.js" "views/versions.js" "views/volumes.js"
+    "views/project.js" "views/reference.js" "views/releases.js" "views/versions.js" "views/volumes.js"
 };
 
 pub(super) fn file(path: &str) -> Option<WebFile> {

@@ -72,12 +72,12 @@ export const getOptional = (path) => get(path).catch((error) => { if (error.stat
 
 /**
  * Passes on lines of text as they arrive, until the response ends or `signal` aborts it.
- * @param {{ accept?: string, onOpen?: () => void }} options
+ * @param {{ accept?: string, onOpen?: (response: Response) => void }} options
  */
 export async function readLines(path, onLines, signal, { accept = '*/*', onOpen } = {}) {
   const response = await send(path, { signal, headers: { accept } });
   if (!response.ok) await readResponse(response);
-  onOpen?.();
+  onOpen?.(response);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   for (;;) {

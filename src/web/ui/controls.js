@@ -33,8 +33,6 @@ export const tabs = (label, links) =>
 /** In place of what a view has not loaded yet. */
 export const placeholder = ({ error = '' }) => (error ? html`<p class="problem" role="alert">${error}</p>` : html`<p class="loading">Loading…</p>`);
 
-/** Shows how to add an agent, with the addresses of the masters. */
-export const addAgentCommand = ({ members }) =>
-  commandLine(`platformd agent --masters ${members.map((it) => it.cluster).join(',') || 'HOST:5050'}`);
+export const addAgentCommand = () => commandLine('platformd token create --join');
 
 export const apiButton = html`<button class="quiet" data-do="api">API calls</button>`;

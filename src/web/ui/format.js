@@ -41,6 +41,12 @@ export function formatAgo(timestamp) {
 
 export const formatTime = (timestamp) => new Date(timestamp).toLocaleTimeString('en-GB');
 
+/** "3 Jan 22:10:05", without the day if that is today. */
+export function formatDayAndTime(timestamp) {
+  const time = new Date(timestamp), isToday = time.toDateString() === new Date().toDateString();
+  return `${isToday ? '' : `${time.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} `}${formatTime(time)}`;
+}
+
 /** "shop_cart.instance-5f3a…91c2d0ab._app.1" → "91c2d0ab", as in `platformd ps` */
 export const shortId = (id) => id.replace(/\._app\.\d+$/, '').slice(-8);
 

@@ -1,23 +1,24 @@
-// Graphs of the last hour, with deployments marked. The leader keeps the measurements.
+// Graphs of up to a week, with releases and deployments marked.
 
 import { get } from './api.js';
 import { queryButton } from './controls.js';
-import { formatMemory, formatMillis, formatNumber, formatTime } from './format.js';
+import { formatMemory, formatMillis, formatNumber, formatDayAndTime } from './format.js';
 import { html } from './html.js';
 
 /**
  * @typedef {'requestsPerSecond' | 'errorsPerSecond' | 'abandonedPerSecond' | 'p50Millis' | 'p99Millis' | 'cpus' | 'throttled' | 'mem'} Measure
  * @typedef {{ time: string } & Record<Measure, number | null>} Point
- * @typedef {{ time: string, app: string, kind: string, status: string }} Mark
- * @typedef {{ from: string, to: string, stepSeconds: number, points: Point[], deployments: Mark[] }} History
+ * @typedef {{ id?: string, time: string, app: string, kind: string, status: string }} Mark
+ * @typedef {{ from: string, to: string, stepSeconds: number, points: Point[], deployments: Mark[], releases?: import('./views/releases.js').Release[] }} History
  * @typedef {{ title: string, kind?: string, min: number, format: (value: number) => string, lines: [Measure, string][] }} Graph
- * @typedef {import('./router.js').Context<{ history?: History, historyError?: string, historyAt?: number, pointer?: number }>} Context
+ * @typedef {import('./router.js').Context<{ history?: History, historyError?: string, historyAt?: number, historyPath?: string, pointer?: number }>} Context
  */
 
 const LOAD_EVERY_MS = 5000;
 /** Measurements that are more steps apart are not joined. */
 const GAP_STEPS = 2;
-const MINUTES = { hour: 60, recent: 10 };
+/** @type {Record<string, [minutes: number, label: string]>} */
+const RANGES = { recent: [10, '10 min'], '': [60, '1 hour'], day: [1440, '1 day'], week: [10_080, '1 week'] };
 const MARKS_LISTED = 5;
 /** @type {Record<string, string>} */
 const KINDS = { create: 'Created', upgrade: 'Upgrade', rollback: 'Rollback', scale: 'Scaled', delete: 'Deleted' };
@@ -35,17 +36,18 @@ const GRAPHS = {
 };
 
 /** @param {string} [app] Absent for the sum of all apps. */
-export const historyPath = (app) => `/v1/usage/history${app ? `?app=${encodeURIComponent(app)}` : ''}`;
+export const historyPath = (app, kind = 'app') => `/v1/usage/history${app ? `?${kind}=${encodeURIComponent(app)}` : ''}`;
 
 /**
  * Never fails: a page is of use without its graphs.
  * @param {Context} context
  * @param {string} [app]
  */
-export async function loadHistory({ data }, app) {
-  if (Date.now() - (data.historyAt ?? 0) < LOAD_EVERY_MS) return;
-  data.historyAt = Date.now();
-  await get(historyPath(app)).then((history) => Object.assign(data, { history, historyError: '' }), (error) => { data.historyError = error.message; });
+export async function loadHistory({ data, route }, app, kind = 'app') {
+  const range = route.query.get('range') ?? '', isLong = RANGES[range]?.[0] > 60, path = `${historyPath(app, kind)}${isLong ? `${app ? '&' : '?'}range=${range}` : ''}`;
+  if (path === data.historyPath && Date.now() - (data.historyAt ?? 0) < LOAD_EVERY_MS * (isLong ? 6 : 1)) return;
+  Object.assign(data, { historyAt: Date.now(), historyPath: path });
+  await get(path).then((history) => path === data.historyPath && Object.assign(data, { history, historyError: '' }), (error) => { data.historyError = error.message; });
 }
 
 /**
@@ -53,11 +55,13 @@ export async function loadHistory({ data }, app) {
  * @param {History} history
  * @param {number} minutes
  */
-function windowOf({ to, stepSeconds, points, deployments }, minutes) {
+function windowOf({ to, stepSeconds, points, deployments, releases = [] }, minutes) {
+  const marks = [...deployments.filter(({ id }) => !releases.some((it) => it.deploymentId === id)),
+    ...releases.map((it) => ({ time: it.at, app: it.project, kind: `Release ${it.number}`, status: ['failed', 'cancelled'].includes(it.result) ? it.result : 'succeeded' }))];
   const end = Date.parse(to), start = end - minutes * 60_000;
   /** @param {{ time: string }} item */
   const x = ({ time }) => ((Date.parse(time) - start) / (end - start)) * 100;
-  return { start, end, x, gap: ((GAP_STEPS * stepSeconds + 1) / (minutes * 60)) * 100, points: points.filter((it) => x(it) >= 0), marks: deployments.filter((it) => x(it) >= 0) };
+  return { start, end, x, gap: ((GAP_STEPS * stepSeconds + 1) / (minutes * 60)) * 100, points: points.filter((it) => x(it) >= 0), marks: marks.filter((it) => x(it) >= 0) };
 }
 
 /** @typedef {ReturnType<typeof windowOf>} Window */
@@ -106,7 +110,7 @@ function plot(graph, shown) {
  * @param {History | undefined} history
  */
 export function sparkline(name, history) {
-  const minutes = Math.min(MINUTES.recent, Math.max(1, (((history?.points.length ?? 0) + 1) * (history?.stepSeconds ?? 0)) / 60));
+  const minutes = Math.min(RANGES.recent[0], Math.max(1, (((history?.points.length ?? 0) + 1) * (history?.stepSeconds ?? 0)) / 60));
   return html`<svg class="plot trend" viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
     ${history && plot({ ...GRAPHS[name], lines: GRAPHS[name].lines.slice(0, 1) }, { ...windowOf(history, minutes), marks: [] })}</svg>`;
 }
@@ -127,11 +131,11 @@ function figure(name, shown, point, isPointedAt) {
     <div class="y" aria-hidden="true">${[top, top / 2, 0].map((value) => html`<span>${value ? graph.format(value) : 0}</span>`)}</div>
     <svg class="plot" viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label="${graph.title}, at most ${graph.format(top)}">
       <path class="grid" d="M0 0h100M0 50h100M0 100h100"/>${plot(graph, shown)}${isPointedAt && point && html`<path class="pointer" d="M${shown.x(point).toFixed(2)} 0v100"/>`}</svg>
-    <div class="x" aria-hidden="true">${[shown.start, (shown.start + shown.end) / 2, shown.end].map((time) => html`<span>${formatTime(time).slice(0, 5)}</span>`)}</div></figure>`;
+    <div class="x" aria-hidden="true">${[shown.start, (shown.start + shown.end) / 2, shown.end].map((time) => html`<span>${formatDayAndTime(time).slice(0, -3)}</span>`)}</div></figure>`;
 }
 
 /** @param {Mark} mark */
-const markItem = (mark) => html`<li><time>${formatTime(mark.time)}</time><p class="${hasFailed(mark) && 'problem'}">${KINDS[mark.kind] ?? mark.kind}: ${mark.app}${mark.status !== 'succeeded' && `, ${mark.status}`}</p></li>`;
+const markItem = (mark) => html`<li><time>${formatDayAndTime(mark.time)}</time><p class="${hasFailed(mark) && 'problem'}">${KINDS[mark.kind] ?? mark.kind}: ${mark.app}${mark.status !== 'succeeded' && `, ${mark.status}`}</p></li>`;
 
 /**
  * All graphs, with the values at the pointer or the latest ones.
@@ -140,13 +144,13 @@ const markItem = (mark) => html`<li><time>${formatTime(mark.time)}</time><p clas
  */
 export function graphs({ data: { history, historyError, pointer }, route }, title) {
   if (!history) return historyError ? html`<p class="problem" role="alert">No graphs: ${historyError}</p>` : html`<p class="loading">Loading…</p>`;
-  const isRecent = route.query.get('range') === 'recent', shown = windowOf(history, isRecent ? MINUTES.recent : MINUTES.hour), at = pointer ?? 100;
+  const range = route.query.get('range') ?? '', shown = windowOf(history, RANGES[range]?.[0] ?? 60), at = pointer ?? 100;
   const distance = (/** @type {Point} */ it) => Math.abs(shown.x(it) - at);
-  const point = shown.points.filter((it) => distance(it) <= 2 * shown.gap).sort((a, b) => distance(a) - distance(b))[0];
+  const point = shown.points.filter((it) => distance(it) <= Math.max(1, 2 * shown.gap)).sort((a, b) => distance(a) - distance(b))[0];
   const marks = [...shown.marks].sort((a, b) => Math.abs(shown.x(a) - at) - Math.abs(shown.x(b) - at)).slice(0, MARKS_LISTED).sort((a, b) => shown.x(b) - shown.x(a));
   return html`<section class="graphs" key="graphs"><header><h2>${title}</h2>
-      <p class="soft">${point ? `Values at ${formatTime(point.time)}` : history.points.length ? 'No measurement at this time' : 'No measurements yet. A new leader begins without any.'}</p>
-      <div class="choice" role="group" aria-label="Range">${queryButton('range', 'recent', '10 min', isRecent)}${queryButton('range', '', '1 hour', !isRecent)}</div></header>
+      <p class="soft">${point ? `Values at ${formatDayAndTime(point.time)}` : history.points.length ? 'No measurement at this time' : 'No measurements yet. A new leader has only the day and the week.'}</p>
+      <div class="choice" role="group" aria-label="Range">${Object.entries(RANGES).map(([id, [, label]]) => queryButton('range', id, label, id === range))}</div></header>
     <div>${Object.keys(GRAPHS).map((name) => figure(name, shown, point, pointer !== undefined))}
       <section><h3>Deployments <span class="soft">are dashed lines</span></h3><ul class="recent">${marks.map(markItem)}${!marks.length && html`<li>None in this time.</li>`}</ul></section></div></section>`;
 }

@@ -19,7 +19,7 @@ import { logOut, startSession } from './login.js';
 import { currentRoute, goTo, linkTo, replaceQuery } from './router.js';
 import { openPalette } from './palette.js';
 import { datacenter, session } from './session.js';
-import { cluster, countProblems, watchCluster } from './store.js';
+import { cluster, countProblems, isProject, watchCluster } from './store.js';
 import { icon } from './status.js';
 import { showApiCalls, showHelp, showLinks, showToast } from './dialog.js';
 import { agentsView } from './views/agents.js';
@@ -34,6 +34,7 @@ import { hostsView } from './views/hosts.js';
 import { jobsView } from './views/jobs.js';
 import { keysView } from './views/keys.js';
 import { overviewView } from './views/overview.js';
+import { projectView } from './views/project.js';
 import { quotasView } from './views/quotas.js';
 import { referenceView } from './views/reference.js';
 import { volumesView } from './views/volumes.js';
@@ -52,7 +53,7 @@ const SECTIONS = [
 const PHONE_SECTIONS = 5;
 
 const viewFor = ({ section, rest }) => ({
-  overview: overviewView, apps: rest ? appView : appsView, agents: rest ? agentView : agentsView,
+  overview: overviewView, apps: !rest ? appsView : isProject(`/${rest}`) ? projectView : appView, agents: rest ? agentView : agentsView,
   jobs: jobsView, events: eventsView, cluster: clusterView, api: referenceView,
   hosts: hostsView, volumes: volumesView, keys: keysView, flags: flagsView, frameworks: rest ? frameworkView : frameworksView, quotas: quotasView,
 }[section] ?? overviewView);
@@ -196,4 +197,5 @@ addEventListener('resize', refresh);
 addEventListener('changed', loadView);
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', refresh);
 navigate();
-watchCluster(() => { refresh(); loadView(); });
+// The cluster decides whether an address is that of an app or of a project.
+watchCluster(navigate);

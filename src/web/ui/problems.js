@@ -20,6 +20,7 @@ const LOOKS = {
   master_unreachable: ['unreachable', 'is unreachable'],
   master_lagging: ['unhealthy', 'stays behind'],
   master_disk_full: ['unhealthy', 'has a full disk'],
+  disk_filling: ['warning', 'is running out of disk'],
   agent_unavailable: ['unreachable', 'is not connected'],
   datacenter_unreachable: ['unreachable', 'is unreachable'],
   agent_failing_starts: ['unhealthy', 'fails to start tasks'],

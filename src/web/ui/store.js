@@ -24,9 +24,13 @@ export const cluster = {
   /** Of /v1/resilience. */
   resilience: null,
   datacenters: [],
+  /** By the ids of their agents. */
+  machines: new Map(),
 };
 
 export const countProblems = () => cluster.problems.length + cluster.problemsLeftOut;
+
+export const isProject = (id) => [...cluster.apps.values()].some((app) => app.project === id);
 
 const byKey = (list, key) => new Map(list.map((item) => [item[key], item]));
 
@@ -34,6 +38,7 @@ const PARTS = ['/v1/instances', '/v2/apps?embed=apps.lastTaskFailure&embed=apps.
 /** Answers that take long, so that nothing waits for them: how to read them, and how often in milliseconds. */
 const SLOW_PARTS = { '/v1/datacenters': [({ datacenters }) => ({ datacenters }), CHECK_EVERY_MS],
   '/v1/members': [({ members, term }) => ({ term, members: members.sort((a, b) => a.http.localeCompare(b.http, 'en', { numeric: true })) }), CHECK_EVERY_MS],
+  '/v1/usage/machines': [({ machines }) => ({ machines: new Map(machines.flatMap((it) => it.agents.map((id) => [id, it]))) }), CHECK_EVERY_MS],
   '/v1/resilience': [(resilience) => ({ resilience }), 60_000] };
 
 /** An older master does not have everything. */

@@ -5,6 +5,7 @@ import { apiButton, tableHead } from '../controls.js';
 import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
 import { cpusOrDash, memoryOrDash, reservedCpus } from '../resources.js';
 import { html } from '../html.js';
+import { machineFacts } from '../machines.js';
 import { problemNote } from '../problems.js';
 import { isFramework, linkTo, linkToApp } from '../router.js';
 import { may, scope } from '../session.js';
@@ -41,6 +42,7 @@ export const agentView = {
       <dl class="facts">
         <div><dt>CPUs</dt><dd>${useBar(agent, 'cpus', (value) => formatNumber(value))}</dd></div>
         <div><dt>Memory</dt><dd>${useBar(agent, 'mem', formatMemory)}</dd></div>
+        ${machineFacts(cluster.machines.get(agent.id))}
         ${Object.entries(agent.attributes).map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}<div><dt>Address</dt><dd>${agent.http}</dd></div>
         <div><dt>Version</dt><dd>${agent.version}</dd></div><div><dt>Started</dt><dd>${formatAgo(agent.startedAt)}</dd></div></dl>
       ${!isAvailable(agent) && html`<section class="panel"><header><div><h2>${state.label}${agent.unreachableSince && ` for ${formatDuration(secondsSince(agent.unreachableSince), 1)}`}</h2>
@@ -48,7 +50,7 @@ export const agentView = {
       ${agent.drain && html`<section class="panel"><header><div><h2>${agent.drain.status === 'drained' ? 'Drained' : `Draining: ${plural(agent.drain.instancesLeft, 'instance')} left`}</h2>
         <p>${agent.drain.status === 'drained' ? 'Nothing runs here any more. You can stop or update this machine.' : `Each one stops when its replacement is ready.${agent.drain.deadline ? ` The others stop ${formatDuration(-secondsSince(agent.drain.deadline))} from now.` : ''}`}</p></div></header></section>`}
       ${agent.conditions.map((text) => html`<p class="note">${icon('warning')}${text[0].toUpperCase() + text.slice(1)}</p>`)}
-      ${cluster.problems.filter((it) => it.agentId === agent.id && it.code === 'agent_failing_starts').map(problemNote)}
+      ${cluster.problems.filter((it) => it.agentId === agent.id && ['agent_failing_starts', 'disk_filling'].includes(it.code)).map(problemNote)}
       <div class="columns"><section><h2>Instances here</h2>
         <table>${tableHead('App', 'State', ['CPU', 'number'], ['Memory', 'number'])}
           <tbody>${[...here].sort().map(([key, { app, state: name, count }]) => {

@@ -3,6 +3,7 @@
 import { addAgentCommand, apiButton, sortHeader } from '../controls.js';
 import { formatMemory, formatNumber, plural } from '../format.js';
 import { html } from '../html.js';
+import { machineSummary } from '../machines.js';
 import { linkToAgent } from '../router.js';
 import { may, scope } from '../session.js';
 import { agentState, icon, isAvailable } from '../status.js';
@@ -61,10 +62,10 @@ export const agentsView = {
       <table class="agents"><thead><tr>${head('name', 'Agent')}${head('', 'State')}<th scope="col" class="wide roomy">Attributes</th>${head('cpus', 'CPU')}${head('mem', 'Memory', 'wide')}${head('instances', 'Instances', 'number')}${!scope() && head('lost', 'If it were lost', 'wide')}</tr></thead>
         <tbody>${all.slice(0, 200).map((agent) => html`<tr key="${agent.id}">
           <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${agent.hostname}</a>${machineOf(agent) && html` <span class="soft">${machineOf(agent)}</span>`}</th>
-          <td>${agentState(agent).label}</td><td class="wide roomy soft">${attributesOf(agent)}</td>
+          <td>${agentState(agent).label} ${machineSummary(cluster.machines.get(agent.id))}</td><td class="wide roomy soft">${attributesOf(agent)}</td>
           <td>${useBar(agent, 'cpus', cpus)}</td><td class="wide">${useBar(agent, 'mem', formatMemory)}</td>
           <td class="number">${count.get(agent.id) ?? 0}</td>${!scope() && html`<td class="wide">${describeLoss(agent, critical, resilience?.checked === resilience?.agents)}</td>`}</tr>`)}</tbody></table>
       ${all.length > 200 && html`<p class="lede">${all.length - 200} more. Filter to see them.</p>`}
-      ${may('admin') && html`<section class="more"><h2>Add an agent</h2><p class="soft">Run this on another machine. It needs the cluster's secret and passwords, see “Configuration” in the documentation.</p>${addAgentCommand(cluster)}</section>`}`;
+      ${may('admin') && html`<section class="more"><h2>Add an agent</h2><p class="soft">This prints a token for <code>platformd join</code> on the new machine.</p>${addAgentCommand()}</section>`}`;
   },
 };

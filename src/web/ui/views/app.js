@@ -115,7 +115,7 @@ const instanceRow = (app, task, version, usage) => {
 
 const ORDER = ['unhealthy', 'unreachable', 'starting', 'not_listening', 'healthy', 'stopping', 'finished'];
 /** Other problems have a panel, or are among the notes of the explanation. */
-const NOTED_PROBLEMS = ['app_errors', 'upgrade_errors', 'app_on_one_host'];
+const NOTED_PROBLEMS = ['app_errors', 'upgrade_errors', 'app_on_one_host', 'app_out_of_memory'];
 const ROWS = 200;
 
 const instancesTab = {
@@ -141,13 +141,13 @@ const instancesTab = {
 
 const graphsTab = { render: (context) => graphs(context, 'All instances') };
 
-const parts = () => ({ '': ['Instances', instancesTab], graphs: ['Graphs', graphsTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], ...(may('deployer') && { edit: ['Edit', editTab] }) });
+const parts = () => ({ '': ['Instances', instancesTab], graphs: ['Graphs', graphsTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], ...(may('deployer') && { requests: ['Requests', logsTab], edit: ['Edit', editTab] }) });
 const tabOf = ({ route }) => parts()[route.query.get('tab') ?? '']?.[1] ?? instancesTab;
 
 const ADDRESSES_SHOWN = 10;
 
 /** Host names, and service ports on a host where they are open. */
-function addresses({ hosts, endpoints }, { agents }) {
+export function addresses({ hosts, endpoints }, { agents }) {
   const ready = [...agents.values()].filter(isAvailable).map((agent) => agent.hostname), host = ready.includes(location.hostname) ? location.hostname : ready[0];
   const ports = endpoints.hasProxies && host ? endpoints.services : [];
   const portLink = ({ servicePort, mode, isPrivate }) => html`${mode === 'http' && !isPrivate ? html`<a href="http://${host}:${servicePort}" target="_blank" rel="noreferrer">http://${host}:${servicePort}</a>` : `${host}:${servicePort}`}
@@ -171,8 +171,10 @@ export const appView = {
 
   async load(context) {
     const id = idOf(context), { data } = context, path = `/v2/apps${id}`;
-    if (id === '/new') return;
+    // It may turn out to be a project.
+    if (id === '/new' || !context.cluster.isLoaded) return;
     if (open !== context) measure(context);
+    else loadHistory(context, id).then(context.refresh);
     const { app } = await get(path).catch((error) => { data.isMissing = error.status === 404; throw error; });
     const known = new Map(data.versions?.map((it) => [it.version, it]));
     if (!known.has(app.version)) {
@@ -200,8 +202,9 @@ export const appView = {
     if (data.isMissing) return html`<div class="empty"><h1>${id} does not exist</h1><p>See <a href="#/events?q=${id}">its last events</a> or <a href="#/apps">all apps</a>.</p></div>`;
     if (!app || !data.tasks) return placeholder(context);
     const group = groupOf(id), hasImage = Boolean(app.containers || app.container?.docker);
+    const labels = Object.entries(app.labels).filter(([key]) => !key.startsWith('compose.'));
     return html`
-      <p class="crumbs"><a href="#/apps">Apps</a> / ${group !== '/' && html`<a href="${linkToGroup(group)}">${group.slice(1)}</a> / `}</p>
+      <p class="crumbs"><a href="#/apps">Apps</a> / ${group !== '/' && html`<a href="${app.project ? linkToApp(group) : linkToGroup(group)}">${group.slice(1)}</a> / `}</p>
       <header class="page app"><h1>${app.name}</h1><span class="status">${icon(APP_STATES[app.state].shape)}${describeState(app) || 'healthy'}</span>
         <div class="buttons">${apiButton}${may('deployer') && html`<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button>
           ${data.canAutoscale && html`<button data-do="autoscale" data-app="${id}">Autoscale</button>`}`}</div></header>
@@ -211,7 +214,7 @@ export const appView = {
         <div><dt>Instances</dt><dd>${app.instances}</dd></div>
         <div><dt>Each has</dt><dd>${describeResources(app)}</dd></div>
         <div><dt>Changed</dt><dd>${formatAgo(app.version)}</dd></div>
-        ${Object.keys(app.labels).length > 0 && html`<div><dt>Labels</dt><dd>${Object.entries(app.labels).map(([key, value]) => html`<a href="#/apps?q=${encodeURIComponent(`${key}=${value}`)}">${key}=${value}</a> `)}</dd></div>`}
+        ${labels.length > 0 && html`<div><dt>Labels</dt><dd>${labels.map(([key, value]) => html`<a href="#/apps?q=${encodeURIComponent(`${key}=${value}`)}">${key}=${value}</a> `)}</dd></div>`}
       </dl>
       ${tabs(`Parts of ${id}`, Object.entries(parts()).map(([name, [label]]) => [label, linkToApp(id, { tab: name }), name === tab]))}
       ${tabOf(context).render(context, app)}`;

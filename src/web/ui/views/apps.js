@@ -50,7 +50,7 @@ const countStates = (members) => Object.entries(APP_STATES).map(([state, { label
 /** Above the apps of a group. A project has it also when it is the only group, with the state of the whole. */
 function groupHeading(group, members, isOnly) {
   const isProject = members.some((app) => app.project), { shape, label } = APP_STATES[worstOf(members).state];
-  return (isProject || !isOnly) && html`<tr class="group"><th colspan="7" scope="rowgroup"><a href="${linkToGroup(group)}">${isProject && icon(shape, label)}${group}</a><span>${isProject ? `Project: ${countStates(members)}` : members.length}</span></th></tr>`;
+  return (isProject || !isOnly) && html`<tr class="group"><th colspan="7" scope="rowgroup"><a href="${isProject ? linkToApp(group) : linkToGroup(group)}">${isProject && icon(shape, label)}${group}</a><span>${isProject ? `Project: ${countStates(members)}` : members.length}</span></th></tr>`;
 }
 
 /** One row for a whole group, when there are too many apps for one page. */

@@ -50,13 +50,23 @@ const detail = ({ id, run, activeRuns = [] }, runs) => html`<section class="more
       <td>${resultOf(it)}${it.reason && html`<span class="soft">, ${it.reason}</span>`}</td><td>${formatDuration(secondsOf({ ...it, finishedAt: it.endedAt }))}</td>
       <td class="wide">${it.tasks.at(-1)?.host ?? '–'}</td><td>${outputOf(it)}</td></tr>`)}</tbody></table></section>`;
 
+export const jobsTable = (jobs, selected) => html`<table class="jobs">${tableHead('Job', 'Last run', ['Recent runs', 'wide'], ['Schedule', 'wide'], 'Next run')}
+  <tbody>${jobs.map((job) => {
+    const all = runsOf(job), [last] = all, [schedule] = job.schedules;
+    return html`<tr key="${job.id}"><th scope="row"><a class="cover" data-row href="${linkTo('jobs', job.id)}" ${job === selected && html`aria-current="true"`}>${icon(SHAPES[last?.status] ?? 'stopped')}${job.id}</a></th>
+      <td>${last ? html`${resultOf(last)} <span class="soft">${formatAgo(last.createdAt)}</span>` : html`<span class="soft">never</span>`}</td>
+      <td class="wide">${runsBar(all)}</td><td class="wide">${schedule?.cron} <span class="soft">${schedule?.timezone}</span></td><td>${nextRun(job)}</td></tr>`;
+  })}</tbody></table>`;
+
+/** Not every browser reads Metronome's form of UTC. */
+export const loadJobs = async () => JSON.parse(JSON.stringify(await get(LIST)).replaceAll('+0000"', 'Z"'));
+
 export const jobsView = {
   title: () => 'Jobs',
   requests: ({ route }) => [LIST, ...(route.rest ? [historyOf(route.rest)] : [])],
   async load({ route, data }) {
-    const [jobs, history] = await Promise.all([get(LIST), route.rest && get(historyOf(route.rest)).catch(() => null)]);
-    // Not every browser reads Metronome's form of UTC.
-    Object.assign(data, { jobs: JSON.parse(JSON.stringify(jobs).replaceAll('+0000"', 'Z"')), runs: history?.runs ?? [] });
+    const [jobs, history] = await Promise.all([loadJobs(), route.rest && get(historyOf(route.rest)).catch(() => null)]);
+    Object.assign(data, { jobs, runs: history?.runs ?? [] });
   },
   render({ route, data, error }) {
     const { jobs, runs } = data, head = html`<header class="page"><h1>Jobs</h1>${apiButton}${may('deployer') && html`<button class="primary" data-do="newJob">New job</button>`}</header>`;
@@ -65,13 +75,7 @@ export const jobsView = {
       ${commandLine("platformd job schedule backup '30 2 * * *' --timezone Europe/Vienna -- './backup.sh'")}</div>`;
     const selected = jobs.find((job) => job.id === route.rest);
     return html`${head}
-      <table class="jobs">${tableHead('Job', 'Last run', ['Recent runs', 'wide'], ['Schedule', 'wide'], 'Next run')}
-        <tbody>${jobs.map((job) => {
-          const all = runsOf(job), [last] = all, [schedule] = job.schedules;
-          return html`<tr key="${job.id}"><th scope="row"><a class="cover" data-row href="${linkTo('jobs', job.id)}" ${job === selected && html`aria-current="true"`}>${icon(SHAPES[last?.status] ?? 'stopped')}${job.id}</a></th>
-            <td>${last ? html`${resultOf(last)} <span class="soft">${formatAgo(last.createdAt)}</span>` : html`<span class="soft">never</span>`}</td>
-            <td class="wide">${runsBar(all)}</td><td class="wide">${schedule?.cron} <span class="soft">${schedule?.timezone}</span></td><td>${nextRun(job)}</td></tr>`;
-        })}</tbody></table>
+      ${jobsTable(jobs, selected)}
       ${selected && detail(selected, runs)}`;
   },
   actions: {

@@ -1,9 +1,9 @@
-// Live output of all instances of an app, merged by time, or of one.
+// The output or the requests of an app or a project, merged by time: live, or of a past period.
 
 import { readLines } from '../api.js';
 import { styledParts } from '../colours.js';
 import { queryButton } from '../controls.js';
-import { formatNumber, formatTime, plural, shortId } from '../format.js';
+import { formatDayAndTime, formatNumber, plural, shortId } from '../format.js';
 import { html } from '../html.js';
 
 /**
@@ -17,8 +17,11 @@ const LINES_KEPT = 3000, TAIL_MIN = 50, CHIPS = 12;
 /** Of one stream. The master has the same limit. */
 const INSTANCES_MAX = 50;
 const ALL = 'all';
+/** By their hours. The agents search these, also in the output of replaced instances. */
+const PERIODS = [['', 'Live'], ['1', '1 hour'], ['24', '1 day'], ['168', '1 week']];
+const SEARCH_AFTER_MS = 300;
 /** "91c2d0ab | 2026-01-31T12:00:00.123Z text". The only instance has no prefix, and notes of the master have no time. */
-const LINE = /^(?:(\w{8}) \| )?(?:(\d{4}-\d\d-\d\dT[\d:.]+Z) )?(.*)$/s;
+const LINE = /^(?:([\w./ -]*?) \| )?(?:(\d{4}-\d\d-\d\dT[\d:.]+Z) )?(.*)$/s;
 
 /** @param {Task} task */
 const hasOutput = (task) => ['TASK_RUNNING', 'TASK_FINISHED'].includes(task.state);
@@ -32,13 +35,16 @@ function chosen({ route, data }) {
   return route.query.get('tasks')?.split(',').at(-1) || data.defaultLog;
 }
 
-/** @param {Context} context */
-const pathOf = (context) => `${chosen(context) === ALL ? `/v1/apps/${context.route.rest}` : `/v1/tasks/${encodeURIComponent(chosen(context))}`}/logs?timestamps=true`;
+const showsRequests = ({ route }) => route.query.get('tab') === 'requests';
+const hoursOf = ({ route }) => Math.min(168, Math.abs(Number(route.query.get('hours')) || 0));
 
-/** @param {string} at */
-function formatMoment(at) {
-  const time = new Date(at), isToday = time.toDateString() === new Date().toDateString();
-  return `${isToday ? '' : `${time.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} `}${formatTime(time)}${at.slice(19, 23)}`;
+/** @param {Context} context */
+function pathOf(context) {
+  const { rest, query } = context.route, hours = hoursOf(context), search = (query.get('q') ?? '').replace(/[$()*+.?[\\\]^{|}]/g, '\\$&');
+  const since = new Date((context.data.openedAt ??= Date.now()) - hours * 3_600_000).toISOString();
+  const filter = hours ? `&since=${since}${search && `&grep=${encodeURIComponent(`(?i)${search}`)}`}` : '';
+  if (showsRequests(context)) return `/v1/apps/${rest}/requests?${filter}`;
+  return `${chosen(context) === ALL ? `/v1/apps/${rest}` : `/v1/tasks/${encodeURIComponent(chosen(context))}`}/logs?timestamps=true${filter}`;
 }
 
 /**
@@ -71,15 +77,16 @@ class Follower {
     this.path = pathOf(context);
     /** The instance of lines without a prefix. */
     this.first = '';
-    this.connect();
+    setTimeout(() => { if (!this.stop.signal.aborted) this.connect(); }, hoursOf(context) && SEARCH_AFTER_MS);
   }
 
   connect() {
     const task = chosen(this.context), running = task === ALL ? this.context.data.tasks.filter(hasOutput).map((it) => it.id) : [task];
     const tail = Math.max(TAIL_MIN, Math.floor(LINES_KEPT / Math.max(1, running.length))), { signal } = this.stop;
-    this.first = running.length === 1 ? shortId(running[0]) : '';
-    const onOpen = () => { Object.assign(this, { lines: [], arrived: [], end: '' }); this.pane.replaceChildren(); this.report(); };
-    readLines(`${this.path}&follow=true&tail=${tail}`, (/** @type {string[]} */ texts) => this.receive(texts), signal, { onOpen }).then(() => 'The output has ended.', (error) => {
+    this.first = running.length === 1 && !showsRequests(this.context) ? shortId(running[0]) : '';
+    const isLive = !hoursOf(this.context), notesOf = (headers) => headers.get('warning')?.match(/"[^"]*"/g)?.map((it) => `Note: ${it.slice(1, -1)}. `);
+    const onOpen = ({ headers }) => { Object.assign(this, { lines: [], arrived: [], end: '', notes: notesOf(headers) }); this.pane.replaceChildren(); this.report(); };
+    readLines(`${this.path}&follow=${isLive}&tail=${isLive ? tail : LINES_KEPT}`, (/** @type {string[]} */ texts) => this.receive(texts), signal, { onOpen }).then(() => isLive && 'The output has ended.', (error) => {
       // Without a status, the connection was lost.
       if (!error.status || error.status >= 500) setTimeout(() => { if (!signal.aborted) this.connect(); }, RECONNECT_AFTER_MS);
       return html`<span class="problem">${error.message}</span>`;
@@ -112,7 +119,7 @@ class Follower {
     const [, instance = this.first, at, output] = LINE.exec(raw) ?? [], row = element('div');
     const parts = styledParts(output), text = parts.map((part) => part.text).join('');
     row.className = /\b(ERROR|FATAL|panic)/i.test(text) ? 'error' : /\bWARN/i.test(text) ? 'notable' : '';
-    row.append(Object.assign(element('time', at ? formatMoment(at) : ''), { title: at ?? '' }), element('b', instance), element('span'));
+    row.append(Object.assign(element('time', at ? formatDayAndTime(at) + at.slice(19, 23) : ''), { title: at ?? '' }), element('b', instance), element('span'));
     const line = { at: at ?? this.lines.at(-1)?.at ?? '', text, parts, element: row };
     this.mark(line);
     return line;
@@ -138,7 +145,7 @@ class Follower {
 
   describe() {
     const { lines, search } = this, all = `${lines.length < LINES_KEPT ? '' : 'the last '}${plural(lines.length, 'line')}`;
-    return html`${search ? `${formatNumber(lines.filter((line) => !line.element.hidden).length)} of ${all}` : `Shows ${all}`}. ${this.end}`;
+    return html`${search ? `${formatNumber(lines.filter((line) => !line.element.hidden).length)} of ${all}` : `Shows ${all}`}. ${(hoursOf(this.context) > 0 || showsRequests(this.context)) && this.notes}${this.end}`;
   }
 }
 
@@ -157,10 +164,12 @@ export const logsTab = {
     const name = `${route.rest.replaceAll('/', '_')}${open === ALL ? '' : `-${shortId(open)}`}.log`;
     return html`
       <div class="filters logs"><input type="search" data-query="q" value="${route.query.get('q')}" placeholder="Show lines that contain…" aria-label="Search the output">
-        <div class="chips" role="group" aria-label="Instances">${queryButton('tasks', ALL, 'All instances', open === ALL)}
-          ${[...ids].map((id) => queryButton('tasks', id, html`<code>${shortId(id)}</code>${id === failed && ' failed'}`, id === open))}</div>
+        <div class="choice" role="group" aria-label="Period">${PERIODS.map(([hours, label]) => queryButton('hours', hours, label, Number(hours) === hoursOf(context)))}</div>
+        ${ids.size > 0 && !showsRequests(context) && html`<div class="chips" role="group" aria-label="Instances">${queryButton('tasks', ALL, 'All instances', open === ALL)}
+          ${[...ids].map((id) => queryButton('tasks', id, html`<code>${shortId(id)}</code>${id === failed && ' failed'}`, id === open))}</div>`}
         <button data-do="download" data-path="${pathOf(context)}" data-name="${name}">Download</button></div>
-      <div class="lines" key="${open}" keep tabindex="0" role="log" aria-label="Output"></div>
+      ${showsRequests(context) && html`<p class="soft">Time, client, host, method, path, status, duration, instance and X-Request-Id.</p>`}
+      <div class="lines" key="${pathOf(context)}" keep tabindex="0" role="log" aria-label="Output"></div>
       <p class="soft end">${follower?.describe()}${open === ALL && count > INSTANCES_MAX && ` This is the output of the oldest ${INSTANCES_MAX} of ${count} instances.`}</p>`;
   },
 

@@ -50,7 +50,7 @@ export const welcome = (cluster) => (may('admin') ? firstSteps(cluster) : noApps
 const firstSteps = (cluster) => html`<header class="page"><h1>${cluster.agents.size ? 'Your cluster is ready' : 'Waiting for an agent'}</h1></header>
   <div class="empty">${cluster.agents.size > 0 && html`<h2>Run your first app</h2><p>${plural(cluster.agents.size, 'agent')} ${cluster.agents.size === 1 ? 'has' : 'have'} joined. Use the <a href="${linkTo('apps', 'new', { tab: 'edit' })}">form</a>, or paste this into a terminal:</p>
   ${commandLine(`platformd run --url ${location.host} --name hello ${hasDocker(cluster) ? 'nginx' : "-- 'while date; do sleep 1; done'"}`)}`}
-  <h2>Add ${cluster.agents.size ? 'another' : 'an'} agent</h2><p>On another machine:</p>${addAgentCommand(cluster)}</div>`;
+  <h2>Add ${cluster.agents.size ? 'another' : 'an'} agent</h2><p>This prints a token for <code>platformd join</code> on another machine:</p>${addAgentCommand()}</div>`;
 
 const RECENT = '/v1/events?limit=10&kind=change,cluster';
 const PROBLEMS_SHOWN = 6;

@@ -8,10 +8,11 @@ import { html } from '../html.js';
 import { linkTo, linkToAgent } from '../router.js';
 import { may } from '../session.js';
 import { icon } from '../status.js';
+import { isProject } from '../store.js';
 
 /**
  * @typedef {{ id: string, app: string, agent: string, hostname: string, status: string, reservedBytes: number | null,
- *   usedBytes: number | null, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
+ *   usedBytes: number | null, measuredBytes?: number, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
  * @typedef {{ latest: { at: string, isUnpaused?: boolean } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null,
  *   verifiedAt?: string, findings?: string[] }} Backup
  * @typedef {import('../router.js').Context<{ volumes?: Volume[], volumesOmitted: number }>} Context
@@ -38,7 +39,7 @@ const shortName = ({ id, hostname }) => `${shortId(id)}@${hostname}`;
 const size = (bytes) => (bytes === null ? '–' : formatBytes(bytes));
 
 /** @param {Volume} volume */
-function lastBackup({ backup, status }) {
+export function lastBackup({ backup, status }) {
   if (!backup) return ['inUse', 'stopped'].includes(status) ? html`<a href="docs/volume-backups">off</a>` : '–';
   const { latest, isInProgress, isOverdue, failure, verifiedAt, findings = [] } = backup;
   const problem = failure ?? findings.join('\n');
@@ -58,11 +59,11 @@ function lastBackup({ backup, status }) {
 function row(volume, { cluster }) {
   const { id, app, agent, hostname, status, reservedBytes, usedBytes, expiresAt } = volume, [shape, label] = STATUSES[status] ?? ['stopped', status];
   return html`<tr key="${fullName(volume)}"><th scope="row" class="mono">${icon(shape)} ${shortId(id)}</th>
-    <td class="breaks">${cluster.apps.has(app) ? html`<a data-row href="${linkTo('apps', app)}">${app}</a>` : app}</td>
+    <td class="breaks">${cluster.apps.has(app) || isProject(app) ? html`<a data-row href="${linkTo('apps', app)}">${app}</a>` : app}</td>
     <td class="wide"><a href="${linkToAgent(agent)}">${hostname}</a></td>
     <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}${volume.movingTo && html`<span class="soft">, moving to ${volume.movingTo}</span>`}</td>
     <td class="wide">${lastBackup(volume)}</td>
-    <td class="wide number">${size(reservedBytes)}</td><td class="wide number">${size(usedBytes)}</td>
+    <td class="wide number">${size(reservedBytes)}</td><td class="wide number">${size(usedBytes ?? volume.measuredBytes ?? null)}</td>
     <td class="number">${may('admin') && ['deleted', 'unclaimed'].includes(status) && html`
       <button class="quiet" data-do="restoreVolume" data-name="${fullName(volume)}">Restore</button><button class="quiet" data-do="purgeVolume" data-name="${fullName(volume)}">Purge</button>`}</td></tr>`;
 }
@@ -83,7 +84,7 @@ export const volumesView = {
     const found = volumes.filter((it) => `${it.app} ${shortName(it)}`.toLowerCase().includes(search.toLowerCase())).sort((a, b) => order.indexOf(a.status) - order.indexOf(b.status));
     return html`${head}<table class="volumes">${tableHead('Volume', 'App', ['Agent', 'wide'], 'Status', ['Last backup', 'wide'], ['Reserved', 'wide number'], ['Used', 'wide number'], '')}
       <tbody>${found.slice(0, ROWS).map((volume) => row(volume, context))}</tbody></table>${moreRows(found.length, ROWS, 'volume')}
-      <p class="lede">The used space is measured while no task uses a volume.${volumesOmitted > 0 && ` Agents have ${volumesOmitted} more volumes than they report.`}</p>`;
+      ${volumesOmitted > 0 && html`<p class="lede">Agents have ${volumesOmitted} more volumes than they report.</p>`}`;
   },
 
   /** @type {import('../router.js').Actions<Context>} */
