@@ -168,6 +168,10 @@ fn recovers_from_a_lost_machine_in_order_and_keeps_its_files() {
         );
 
         cluster.register("a1");
+        let volumes = vec![StoredVolume { has_task: true, ..StoredVolume::new(volume.instance.clone()) }];
+        cluster.record(vec![Command::RecordVolumes { agent: volume.agent.clone(), volumes }]);
+        let returned = cluster.state.persistent_volume(&volume.agent, &volume.instance).unwrap();
+        assert!(returned.unknown_user_note().unwrap().contains("try again when its agent has stopped it"));
         report(&mut cluster, "a1", &[&volume.instance]);
         assert_eq!(cluster.state.volume_status(&volume.agent, &volume.instance), VolumeStatus::Unclaimed);
         assert_eq!(cluster.state.volume_action(&volume.agent, &volume.instance), VolumeAction::Keep);

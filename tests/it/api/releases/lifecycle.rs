@@ -240,3 +240,19 @@ async fn finished_service_starts_when_it_gets_restart_always() {
     shop.release(1, "").await;
     assert_eq!(shop.live("db").len(), 1);
 }
+
+#[tokio::test]
+async fn advises_no_rollback_for_a_failing_command() {
+    let mut shop = Shop::of("  seed: {image: 'seed:$TAG', restart: 'on-failure:4'}");
+    shop.begin(1).await;
+    shop.run_with(&[("seed:1", 0)]);
+    shop.begin(2).await;
+    (0..5).for_each(|_| shop.step());
+    shop.end(&shop.live("seed")[0], TaskState::Failed, 1);
+    let row = shop.cluster.state.apps.get(&id("seed")).unwrap();
+    assert!(row.rollout.as_ref().unwrap().failures > 0);
+    let change = json!({"app": row.id, "deployment": row.deployment, "version": row.version.to_string()});
+    let progress =
+        shop.api().post("/v1/progress", json!({"changes": [change]})).await.expect_status(200).json();
+    assert!(!progress.to_string().contains("service_down"), "{progress}");
+}
