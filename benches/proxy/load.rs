@@ -22,6 +22,8 @@ pub struct Case {
     pub names: usize,
     /// The connections ask for names among so many of the first.
     pub requested_names: usize,
+    /// As the label `PLATFORMD_REQUEST_LOG`. A case with it is compared with `off`.
+    pub log: Option<&'static str>,
 }
 
 pub struct Load {

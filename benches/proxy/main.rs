@@ -27,6 +27,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use load::{Case, Load};
+use platformd::domain::request_log::RequestLogging;
 use platformd::domain::{AppId, ClusterId, TaskId};
 use platformd::protocol::{
     Endpoint, Exposure, Fence, HostCertificate, HostRoute, IngressChanges, ProxyReport, Routes,
@@ -49,9 +50,12 @@ const SMALL: Case = Case {
     mode: TrafficMode::Http,
     names: 0,
     requested_names: 1,
+    log: None,
 };
-const CASES: [Case; 8] = [
+const CASES: [Case; 10] = [
     SMALL,
+    Case { name: "log of problems", log: Some("problems"), ..SMALL },
+    Case { name: "log of all requests", log: Some("all"), ..SMALL },
     Case { name: "new connection per request", keep_alive: false, ..SMALL },
     Case { name: "64 KiB responses", body_bytes: 64 << 10, ..SMALL },
     Case { name: "TCP mode", mode: TrafficMode::Tcp, ..SMALL },
@@ -136,6 +140,10 @@ fn main() {
                 other = "one name";
                 let case = Case { names: 1, requested_names: 1, ..case };
                 theirs.push(measure(case, seconds, |port| start_platformd(own, &setup, port, case).0));
+            } else if case.log.is_some() {
+                other = "no log";
+                let case = Case { log: Some("off"), ..case };
+                theirs.push(measure(case, seconds, |port| start_platformd(own, &setup, port, case).0));
             } else if let Some(binary) = previous {
                 other = "previous";
                 theirs.push(measure(case, seconds, |port| start_platformd(binary, &setup, port, case).0));
@@ -216,7 +224,12 @@ fn median(samples: &[Sample]) -> Sample {
 }
 
 /// The routes of one app. Those with host names leave their service ports closed, since these may be in use.
-fn service(setup: &Setup<'_>, service_port: u16, mode: TrafficMode, names: &[String]) -> ServiceRoutes {
+fn service(
+    setup: &Setup<'_>,
+    service_port: u16,
+    Case { mode, log, .. }: Case,
+    names: &[String],
+) -> ServiceRoutes {
     let endpoints = setup.servers.iter().map(|port| Endpoint {
         task: TaskId::new(port.to_string()),
         host: "127.0.0.1".to_owned(),
@@ -229,7 +242,13 @@ fn service(setup: &Setup<'_>, service_port: u16, mode: TrafficMode, names: &[Str
         redirects: false,
         target: None,
     });
-    let exposure = Exposure { hosts: hosts.collect(), is_withheld: !names.is_empty(), ..Exposure::default() };
+    let request_logging = log.and_then(RequestLogging::parse).unwrap_or_default();
+    let exposure = Exposure {
+        request_logging,
+        hosts: hosts.collect(),
+        is_withheld: !names.is_empty(),
+        ..Exposure::default()
+    };
     ServiceRoutes {
         service_port,
         app: AppId::parse("/web").unwrap(),
@@ -245,13 +264,13 @@ fn start_platformd(binary: &str, setup: &Setup<'_>, port: u16, case: Case) -> (P
     let _previous = std::fs::remove_file(&socket);
     let mut command = Command::new(binary);
     command.args(["proxy", "--listen", "127.0.0.1", "--socket"]).arg(&socket).stderr(Stdio::null());
-    let mut services = vec![service(setup, port, case.mode, &[])];
+    let mut services = vec![service(setup, port, case, &[])];
     let mut ingress = IngressChanges::default();
     if case.names > 0 {
         command.arg(format!("--ingress-https=127.0.0.1:{port}"));
         let names: Vec<String> = (0..case.names).map(tls::host_name).collect();
         let apps = names.chunks(NAMES_PER_APP).zip(10_000..);
-        services = apps.map(|(names, port)| service(setup, port, case.mode, names)).collect();
+        services = apps.map(|(names, port)| service(setup, port, case, names)).collect();
         ingress.certificates.push(setup.certificate.clone());
     }
     let process = Process(command.spawn().unwrap());
