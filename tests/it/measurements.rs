@@ -448,3 +448,26 @@ fn asks_for_rarer_reports_in_large_clusters() {
     it.measurements.end_step(&small, it.now);
     assert_eq!(interval(&it), 10 * SECOND);
 }
+
+#[test]
+fn week_has_means_and_peaks_and_a_limited_number_of_files() {
+    use platformd::measurements::{PERIOD, Point, Rates, Summary, WEEK, WeekFiles};
+
+    let dir = tempfile::tempdir().unwrap();
+    let (files, start) =
+        (WeekFiles { dir: dir.path().join("usage") }, platformd::domain::Timestamp::default().plus(WEEK));
+    let add = |amount: u64, at| {
+        let rates = Rates { cpus: amount, memory_bytes: amount, ..Rates::default() };
+        let point = Point { at: Instant::now(), rates, quantiles: None };
+        files.add(Vec::from_iter(Summary::of(None, [point].iter())), at).unwrap();
+    };
+    add(30, start);
+    add(10, start);
+    // A clock that is wrong for a moment.
+    add(1, start.plus(WEEK * 100));
+    let rates = files.read(&[None], start, start)[0].rates;
+    assert_eq!((rates.cpus, rates.memory_bytes), (20, 30));
+    (1..=1010).for_each(|n| add(1, start.plus(PERIOD * n)));
+    assert_eq!(std::fs::read_dir(&files.dir).unwrap().count(), 1009);
+    assert_eq!(files.read(&[None], start, start), []);
+}

@@ -434,3 +434,19 @@ async fn records_exposed_udp_ports_without_a_restart() {
     shop.release(1, "").await;
     assert_eq!((before, shop.spec("stats").udp_ports()), ((shop.started("stats"), 0), [8125].into()));
 }
+
+#[tokio::test]
+async fn describes_a_release_with_the_keys_of_its_file() {
+    let mut shop = Shop::released().await;
+    shop.add_services(WORKER);
+    shop.release(2, "").await;
+    let project = shop.api().get("/v1/projects/shop?release=2").await.expect_status(200).json();
+    let web =
+        ["environment.CACHE_KEY: another value", "file /app.conf: another value", "image: web:1 → web:2"];
+    assert_eq!(
+        (&project["changes"][1]["summary"], &project["changes"][2]["action"]),
+        (&json!(web), &json!("create"))
+    );
+    let history = shop.api().get("/v1/usage/history?group=/shop&range=week").await.expect_status(200).json();
+    assert_eq!(history["releases"][1]["number"], 2);
+}

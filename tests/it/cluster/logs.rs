@@ -1,6 +1,7 @@
 //! Output of instances, earlier attempts and whole apps, files of sandboxes, and the log sink.
 
 mod lines;
+mod past;
 mod refused_lines;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

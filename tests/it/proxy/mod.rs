@@ -14,6 +14,7 @@ mod private;
 mod protection;
 mod raw;
 mod redirects;
+mod request_log;
 mod resets;
 mod sessions;
 mod shared_ports;
