@@ -109,6 +109,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "datacenter-links" "docs/reference/datacenters.md"
             "kv-store" "docs/reference/kv.md"
             "logs" "docs/reference/logs.md"
+            "history" "docs/reference/history.md"
             "projects" "docs/reference/projects.md"
             "releases" "docs/reference/releases.md"
             "project-network" "docs/reference/project-network.md"
