@@ -26,6 +26,7 @@ pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod join;
 pub(super) mod logs;
+mod machines;
 pub(super) mod member_changes;
 mod progress;
 mod projects;

@@ -461,7 +461,7 @@ pub(crate) fn all() -> Vec<Route> {
             .parameter("group", STRING, "The sum of the apps of this project or group")
             .parameter("range", STRING, "hour (the default), day or week")
             .ok("UsageHistory"),
-        route("GET /v1/usage/machines", View, usage::list_machines, "Show the memory and disks of machines")
+        route("GET /v1/usage/machines", View, super::machines::list, "Show the memory and disks of machines")
             .scoped(Filtered)
             .ok("MachineList"),
         route(

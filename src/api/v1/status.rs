@@ -55,7 +55,7 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         ingresses: context.ingresses(state),
         request_errors: request_errors(context, state),
         masters: context.members.known(),
-        agent_usage: super::usage::of_agents(context),
+        agent_usage: super::machines::of_agents(context),
         lacking_blobs: context.images.lacking(),
         clocks: context.members.clocks(),
         linked_datacenters: context.links.describe(&context.service, context.now()),

@@ -19,15 +19,11 @@ use super::agent_client;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
-use platformd_base::env::blocking;
 use platformd_core::api_types::usage::{
-    CpusAndMemory, MachineInfo, MachineList, Traffic, UnavailableAgent, Usage, UsageLimits, UsageRow,
+    CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageLimits, UsageRow,
 };
-use platformd_core::domain::machine_usage::MachineUsage;
-use platformd_core::domain::{AgentId, AgentInfo, AppId, AppVersion, Resources, Scalar, TaskId};
+use platformd_core::domain::{AgentInfo, AppId, AppVersion, Resources, Scalar, TaskId};
 use platformd_core::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
-use platformd_core::state::ClusterState;
-use platformd_master::service::status::machine_infos;
 
 /// Maximum number of agents that are queried concurrently. Each takes half a second to respond.
 const CONCURRENT_MAX: usize = 256;
@@ -195,7 +191,7 @@ pub(crate) async fn show(
         ..sum.row(id.as_str(), &sum.requested)
     });
     let body = Usage {
-        machines: if app_filter.is_none() { machines(&context, &view) } else { Vec::new() },
+        machines: if app_filter.is_none() { super::machines::describe(&context, &view) } else { Vec::new() },
         agents: agents.into_values().collect(),
         apps: apps.collect(),
         instances: app_filter.map(|_| instances),
@@ -205,21 +201,6 @@ pub(crate) async fn show(
             .collect(),
     };
     Ok((StatusCode::OK, Json(body)).into_response())
-}
-
-/// A standby's reports are from the time when it was the leader.
-pub(super) fn of_agents(context: &Context) -> BTreeMap<AgentId, Arc<MachineUsage>> {
-    if context.is_leader() { context.measurements.machines() } else { BTreeMap::new() }
-}
-
-fn machines(context: &Context, state: &ClusterState) -> Vec<MachineInfo> {
-    machine_infos(state, &of_agents(context), &context.members.known())
-}
-
-/// `GET /v1/usage/machines`, which asks no agent.
-pub(super) async fn list_machines(State(context): State<Context>) -> Result<Json<MachineList>, ApiError> {
-    let view = context.read(/* stale */ false).await?;
-    Ok(Json(MachineList { machines: blocking(move || machines(&context, &view)).await }))
 }
 
 async fn query_agent(

@@ -69,7 +69,7 @@ pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result
         let project = app.as_ref().filter(|app| view.level() >= Level::V0_4 && !view.apps.contains(*app));
         let directories = project.map(|project| view.directories_of_project(project));
         let mut list = VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
-        let usage = super::usage::of_agents(&context);
+        let usage = super::machines::of_agents(&context);
         for volume in &mut list.volumes {
             volume.measured_bytes = usage.get(&volume.agent).and_then(|it| it.volume_bytes(&volume.id));
         }

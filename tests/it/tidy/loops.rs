@@ -15,6 +15,7 @@ const LEADER_LOOPS: &[(&str, &str)] = &[
     ("src/api/mesos/operator/stream.rs", "one response ends with the term"),
     ("src/api/access/authentication.rs", "one request is authenticated"),
     ("src/daemon/metrics/cluster.rs", "one scrape of the metrics"),
+    ("src/daemon/usage_week.rs", "runs on every master, and is supervised"),
     ("src/daemon/dev/datacenters.rs", "dev waits for its masters to start"),
 ];
 
