@@ -52,6 +52,7 @@ for number in 1 2 3; do on "$number" systemctl start platformd-master.service; d
 wait_for 120 "the masters are back" is_whole
 port=$(free_port)
 chromedriver --port="$port" >"$dir/chromedriver.out" 2>&1 &
+pids+=($!)
 echo "planted; the files are in $dir, and chromedriver has port $port"
 while [ -e "${HOLD:-}" ]; do sleep 1; done
 

@@ -10,13 +10,17 @@ use platformd_core::state::{ClusterState, FailedTask};
 const SHOWN_FOR: Duration = Duration::from_secs(3600);
 const PROBLEMS_MAX: usize = 20;
 
-/// A new configuration ends the problem, since it may have a higher limit.
+/// Another limit ends the problem, but a release that keeps the limit does not.
 pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let has_same_limit = |task: &FailedTask| {
+        let versions = state.current(&task.app).zip(state.versions.get(&(task.app.clone(), task.version)));
+        versions.is_some_and(|(current, killed)| current.spec.memory_limit() == killed.spec.memory_limit())
+    };
     let mut latest: BTreeMap<&AppId, &FailedTask> = BTreeMap::new();
     for task in state.failures.values().flat_map(|failures| &failures.tasks) {
         if task.exit.is_some_and(|exit| exit.out_of_memory)
             && now.since(task.at) < SHOWN_FOR
-            && state.current(&task.app).is_some_and(|current| current.last_config_change <= task.version)
+            && has_same_limit(task)
             && latest.get(&task.app).is_none_or(|other| other.at < task.at)
         {
             latest.insert(&task.app, task);

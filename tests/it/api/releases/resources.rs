@@ -52,6 +52,8 @@ async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
     shop.settle(None);
     shop.expect("status shop/api", &["ran out of memory: killed"]).await;
     assert_eq!(shop.expect("status", &[]).await.matches("killed").count(), 1);
+    shop.change("restart shop/api", &[]).await;
+    shop.expect("status shop/api", &["ran out of memory: killed"]).await;
     shop.change("update shop/api --mem 512", &[]).await;
     assert!(!shop.expect("status shop/api", &["512 MiB"]).await.contains("ran out of memory"));
 }
