@@ -22,7 +22,7 @@ use super::commands::{
     update, volumes,
 };
 use super::{ExitError, MasterAddress, OutputFormat};
-use platformd_core::domain::parse_duration;
+use platformd_core::domain::{Timestamp, parse_duration};
 
 const DEPLOY_EXAMPLE: &str = r"Example of a file, in YAML:
   id: /web
@@ -441,9 +441,9 @@ pub struct EventFlags {
     /// Only events of these kinds: change, deployment, instance, job, failure, agent, cluster
     #[arg(short, long, value_name = "KIND", value_delimiter = ',')]
     pub kind: Vec<String>,
-    /// Only events of the last TIME, such as 1h
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub since: Option<Duration>,
+    /// Only events from TIME on, such as 1h (ago) or 2026-01-31T22:00Z
+    #[arg(long, value_name = "TIME", value_parser = log_flags::parse_time)]
+    pub since: Option<Timestamp>,
     /// Maximum number of earlier events [default: 100, or 10000 with --since]
     #[arg(short = 'n', long, value_name = "COUNT")]
     pub limit: Option<u32>,

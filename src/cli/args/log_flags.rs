@@ -2,6 +2,7 @@
 
 use crate::output::now;
 use platformd_core::domain::{Timestamp, parse_duration};
+use platformd_core::protocol::logs::LineFilter;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct LogFlags {
@@ -20,7 +21,7 @@ pub struct LogFlags {
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "follow")]
     pub until: Option<Timestamp>,
     /// Only lines that match this regular expression; includes replaced instances
-    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true, value_parser = parse_pattern)]
     pub grep: Option<String>,
 }
 
@@ -41,9 +42,13 @@ pub struct LogRange {
     pub timestamps: bool,
 }
 
-fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+pub(super) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
     let ago = parse_duration(text).ok().map(|age| now().minus(age).max(Timestamp::default()));
     ago.or_else(|| Timestamp::parse(text)).ok_or(
         "expected a number with ms, s, m, h or d, such as 10s or 1h30m, or a time with its offset, such as 2026-01-31T22:00+01:00",
     )
+}
+
+fn parse_pattern(text: &str) -> Result<String, String> {
+    LineFilter::parse(None, None, Some(text)).map(|_| text.to_owned())
 }

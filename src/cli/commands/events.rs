@@ -8,9 +8,8 @@ use tokio::time::{Instant, sleep};
 use crate::apps::parse_name;
 use crate::client::http::{MasterClient, encode_segment, error_message, get, get_events};
 use crate::client::json::Json;
-use crate::output::{now, print};
+use crate::output::{print, print_note};
 use crate::{EventFlags, ExitError, OutputFormat, exit_code};
-use platformd_core::domain::Timestamp;
 
 /// How long to try to reconnect after a followed stream ends, for example while masters elect another leader.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,14 +52,18 @@ pub(crate) async fn events(master: &MasterClient, flags: &EventFlags) -> Result<
         filter = format!("&app={}", encode_segment(parse_name(app)?.as_str()));
     }
     filter.extend(flags.kind.iter().map(|kind| format!("&kind={}", encode_segment(kind))));
-    let since = flags.since.map(|age| {
-        let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        format!("&since={}", Timestamp::from_millis(now().as_millis().saturating_sub(age).max(0)))
-    });
+    let since = flags.since.map(|since| format!("&since={since}"));
     let limit = flags.limit.unwrap_or(if since.is_some() { SINCE_LIMIT } else { DEFAULT_LIMIT });
     let path = format!("/v1/events?limit={limit}{filter}{}", since.unwrap_or_default());
     let EventList { index, events } = get(master, &path).await?;
     print(&events.iter().rev().map(|event| format(event, flags.output)).collect::<String>())?;
+    // A deleted app has events, so an unknown name is no error.
+    if let Some(name) = &flags.app
+        && events.is_empty()
+        && !flags.follow
+    {
+        print_note(&format!("found no such events of {name}; 'platformd ps' lists the names of apps"));
+    }
     if !flags.follow {
         return Ok(());
     }
