@@ -35,6 +35,9 @@ pub(super) fn check(setup: &Setup) -> Vec<Finding> {
     }
     if let Some(agent) = &setup.agent {
         findings.extend([free_space(&agent.data_dir), open_files(setup, "agent"), cgroups(), docker(agent)]);
+        let volumes = agent.data_dir.join("volumes");
+        let device = |dir: &Path| rustix::fs::stat(nearest_existing(dir)).ok().map(|stat| stat.st_dev);
+        findings.extend((device(&volumes) != device(&agent.data_dir)).then(|| free_space(&volumes)));
     }
     findings
 }

@@ -62,6 +62,7 @@ says 'loading all orders' logs shop --since 1h --grep orders
 says 'mem_limit' events shop --kind failure
 wait_for 60 "the disk is named" says 'MiB in volume .* of /shop' status
 says 'MiB in volume' status
+expect_match "doctor sees the disk of volumes" "*MiB are free for */agent/volumes*" on 1 sh -c 'platformd doctor || true'
 
 viewer=$(platformd token create viewer --role viewer --scope /shop 2>/dev/null)
 deployer=$(platformd token create deployer --role deployer --scope /shop 2>/dev/null)

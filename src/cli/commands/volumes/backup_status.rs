@@ -91,6 +91,7 @@ fn describe(overview: &BackupOverview, format: OutputFormat) -> String {
     let mut rows = vec![row("the cluster's state".to_owned(), &target.cluster)];
     rows.extend(volumes.iter().map(|it| row(format!("volume {}", name_of(it)), &it.backup)));
     let mut lines: Vec<String> = describe_target(target).lines().take(1).map(str::to_owned).collect();
+    lines.extend(target.next_at.iter().map(|at| format!("The next one starts at {at}.")));
     lines.push(format!("\n{}", format_table(&rows, COLUMNS, now(), format, &Screen::stdout())));
     for BackedUpData { name, status } in &rows {
         lines.extend(status.failure.iter().map(|why| format!("{name}: the last attempt has failed: {why}")));
