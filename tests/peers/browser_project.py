@@ -23,12 +23,15 @@ def look(browser, name):
 def use_project(browser):
     browser.text("my_cache")
     look(browser, "apps")
-    browser.press("/shop")
+    browser.click("//main//tr[@class='group']//a")
     for text in ("is running out of disk", "mem_limit", "shop.report", "shop.example"):
         browser.text(text)
     browser.press("List backups")
     browser.wait("//main//table[thead//th='Backup']/tbody/tr")
     look(browser, "services")
+    browser.press("Output")
+    browser.wait("//dialog//pre[contains(., 'loading all orders')]")
+    browser.press("Close", within="//dialog//footer")
     browser.press("Requests")
     browser.text("GET /search 200")
     look(browser, "requests")

@@ -144,12 +144,13 @@ const markItem = (mark) => html`<li><time>${formatDayAndTime(mark.time)}</time><
  */
 export function graphs({ data: { history, historyError, pointer }, route }, title) {
   if (!history) return historyError ? html`<p class="problem" role="alert">No graphs: ${historyError}</p>` : html`<p class="loading">Loading…</p>`;
-  const range = route.query.get('range') ?? '', shown = windowOf(history, RANGES[range]?.[0] ?? 60), at = pointer ?? 100;
+  const range = route.query.get('range') ?? '', at = pointer ?? 100, age = (Date.parse(history.to) - Date.parse(history.points[0]?.time ?? history.to)) / 60_000;
+  const minutes = RANGES[range]?.[0] ?? 60, shown = windowOf(history, Math.min(minutes, 60 + age));
   const distance = (/** @type {Point} */ it) => Math.abs(shown.x(it) - at);
   const point = shown.points.filter((it) => distance(it) <= Math.max(1, 2 * shown.gap)).sort((a, b) => distance(a) - distance(b))[0];
   const marks = [...shown.marks].sort((a, b) => Math.abs(shown.x(a) - at) - Math.abs(shown.x(b) - at)).slice(0, MARKS_LISTED).sort((a, b) => shown.x(b) - shown.x(a));
   return html`<section class="graphs" key="graphs"><header><h2>${title}</h2>
-      <p class="soft">${point ? `Values at ${formatDayAndTime(point.time)}` : history.points.length ? 'No measurement at this time' : 'No measurements yet. A new leader has only the day and the week.'}</p>
+      <p class="soft">${point ? `Values at ${formatDayAndTime(point.time)}` : history.points.length ? 'No measurement at this time' : 'No measurements yet'}${minutes <= 60 && age < minutes - 2 && '. For earlier times, see 1 day.'}</p>
       <div class="choice" role="group" aria-label="Range">${Object.entries(RANGES).map(([id, [, label]]) => queryButton('range', id, label, id === range))}</div></header>
     <div>${Object.keys(GRAPHS).map((name) => figure(name, shown, point, pointer !== undefined))}
       <section><h3>Deployments <span class="soft">are dashed lines</span></h3><ul class="recent">${marks.map(markItem)}${!marks.length && html`<li>None in this time.</li>`}</ul></section></div></section>`;

@@ -118,7 +118,7 @@ class Follower {
   parse(raw) {
     const [, instance = this.first, at, output] = LINE.exec(raw) ?? [], row = element('div');
     const parts = styledParts(output), text = parts.map((part) => part.text).join('');
-    row.className = /\b(ERROR|FATAL|panic)/i.test(text) ? 'error' : /\bWARN/i.test(text) ? 'notable' : '';
+    row.className = /\b(ERROR|FATAL|panic)| 5\d\d \d+ms /i.test(text) ? 'error' : /\bWARN/i.test(text) ? 'notable' : '';
     row.append(Object.assign(element('time', at ? formatDayAndTime(at) + at.slice(19, 23) : ''), { title: at ?? '' }), element('b', instance), element('span'));
     const line = { at: at ?? this.lines.at(-1)?.at ?? '', text, parts, element: row };
     this.mark(line);
@@ -145,7 +145,7 @@ class Follower {
 
   describe() {
     const { lines, search } = this, all = `${lines.length < LINES_KEPT ? '' : 'the last '}${plural(lines.length, 'line')}`;
-    return html`${search ? `${formatNumber(lines.filter((line) => !line.element.hidden).length)} of ${all}` : `Shows ${all}`}. ${(hoursOf(this.context) > 0 || showsRequests(this.context)) && this.notes}${this.end}`;
+    return html`${search ? `${formatNumber(lines.filter((line) => !line.element.hidden).length)} of ${all}` : `Shows ${all}`}. ${hoursOf(this.context) || showsRequests(this.context) ? this.notes : 'A period adds replaced instances. '}${this.end}`;
   }
 }
 
@@ -168,7 +168,7 @@ export const logsTab = {
         ${ids.size > 0 && !showsRequests(context) && html`<div class="chips" role="group" aria-label="Instances">${queryButton('tasks', ALL, 'All instances', open === ALL)}
           ${[...ids].map((id) => queryButton('tasks', id, html`<code>${shortId(id)}</code>${id === failed && ' failed'}`, id === open))}</div>`}
         <button data-do="download" data-path="${pathOf(context)}" data-name="${name}">Download</button></div>
-      ${showsRequests(context) && html`<p class="soft">Time, client, host, method, path, status, duration, instance and X-Request-Id.</p>`}
+      ${showsRequests(context) && html`<p class="lede">Time, client, host, method, path, status, duration, instance and X-Request-Id.</p>`}
       <div class="lines" key="${pathOf(context)}" keep tabindex="0" role="log" aria-label="Output"></div>
       <p class="soft end">${follower?.describe()}${open === ALL && count > INSTANCES_MAX && ` This is the output of the oldest ${INSTANCES_MAX} of ${count} instances.`}</p>`;
   },

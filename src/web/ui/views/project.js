@@ -43,7 +43,7 @@ function servicesTab({ cluster, data: { project, volume, events, jobs, backups, 
   const isOwn = (/** @type {Json} */ it) => `${it.app}/`.startsWith(`${project.id}/`) || project.jobs.includes(it.job) || (volume && it.agentId === volume.agent);
   return html`<ul class="problems">${problemRows(cluster.problems.filter(isOwn), LISTED)}</ul>
     <table class="apps">${tableHead('Service', 'State', ['Image', 'wide'], ['Resources', 'wide'])}<tbody>${[...cluster.apps.values()].filter((app) => app.project === project.id).map(serviceRow)}</tbody></table>
-    ${events.length > 0 && html`<section class="more"><h2>Latest failures</h2><ul class="recent">${events.map((/** @type {Json} */ it) => html`<li><time>${formatDayAndTime(it.timestamp)}</time><p class="breaks">${sentenceOf(it)}</p></li>`)}</ul></section>`}
+    ${events.length > 0 && html`<section class="more"><h2>Latest failures</h2><ul class="recent">${events.map((/** @type {Json} */ it) => html`<li><time>${formatDayAndTime(it.timestamp)}</time><p class="breaks">${sentenceOf(it)}</p>${it.taskId && html`<button data-do="showOutput" data-task="${it.taskId}">Output</button>`}</li>`)}</ul></section>`}
     ${jobs.length > 0 && html`<section class="more"><h2>Jobs</h2>${jobsTable(jobs, null)}</section>`}
     ${volume && html`<section class="more"><h2>Volume</h2><dl class="facts"><div><dt>Size</dt><dd>${volume.measuredBytes >= 0 ? formatBytes(volume.measuredBytes) : '–'}</dd></div>
       <div><dt>Last backup</dt><dd>${lastBackup(volume)}</dd></div><div><dt>Machine</dt><dd>${volume.hostname}</dd></div>${machineFacts(cluster.machines.get(volume.agent))}</dl>

@@ -39,7 +39,7 @@ export function rollBack({ project, to }) {
   const path = `/v1/projects${project}/rollback`, bodyOf = (secrets = '') => ({ to: Number(to), secrets: secrets || undefined });
   confirmAction({
     title: `Roll back to release ${to}?`, text: 'Images, files and variables go back. Data stays as it is.', label: 'Roll back', done: `Rolling back ${project}`,
-    fields: [{ name: 'secrets', label: 'If a password of a database has changed', value: '', options: { '': 'Do not roll back', current: 'Keep the current one', old: 'Use the old one' } }],
+    fields: [{ name: 'secrets', label: 'Passwords of databases', value: '', options: { '': 'Ask if they differ', current: 'Keep the current ones', old: 'Use the old ones' } }],
     toRequest: ({ secrets }) => ({ method: 'POST', path, body: bodyOf(secrets), cli: `platformd rollback ${project} --to ${to}${secrets && ` --secrets ${secrets}`}` }),
     async preview({ secrets }) {
       const { preview, warnings, dangers = [] } = await request('POST', path, { ...bodyOf(secrets), dryRun: true });

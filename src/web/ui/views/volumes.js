@@ -13,7 +13,7 @@ import { isProject } from '../store.js';
 /**
  * @typedef {{ id: string, app: string, agent: string, hostname: string, status: string, reservedBytes: number | null,
  *   usedBytes: number | null, measuredBytes?: number, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
- * @typedef {{ latest: { at: string, isUnpaused?: boolean } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null,
+ * @typedef {{ latest: { at: string, bytes: number, isUnpaused?: boolean } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null,
  *   verifiedAt?: string, findings?: string[] }} Backup
  * @typedef {import('../router.js').Context<{ volumes?: Volume[], volumesOmitted: number }>} Context
  */
@@ -44,6 +44,7 @@ export function lastBackup({ backup, status }) {
   const { latest, isInProgress, isOverdue, failure, verifiedAt, findings = [] } = backup;
   const problem = failure ?? findings.join('\n');
   const notes = [
+    latest && formatBytes(latest.bytes),
     isInProgress ? 'running' : failure ? 'failing' : isOverdue && 'overdue',
     findings.length > 0 && 'needs attention',
     latest?.isUnpaused && 'unpaused',
