@@ -61,6 +61,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "pods-and-groups" "docs/guides/pods-and-groups.md"
             "jobs" "docs/guides/jobs.md"
             "daily-work" "docs/guides/daily-work.md"
+            "recipes" "docs/guides/recipes.md"
             "frameworks" "docs/guides/frameworks.md"
             "kv" "docs/guides/kv.md"
             "logs-and-exec" "docs/guides/logs-and-exec.md"

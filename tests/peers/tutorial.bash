@@ -51,3 +51,32 @@ start_chat() {
     pids+=($!)
     wait_for 30 "the chat listens" curl -fsS "http://$chat_address/ready"
 }
+
+tour=(/usr/bin/python3 "$PWD/tests/peers/full/shop/tour.py")
+# The first command that has no machine in its prompt follows this text.
+second_part='^Run all further commands on'
+
+tutorial() {
+    sed -e 's/10\.0\.0\./198.51.100./g' -e "s|https://s3.example|http://$store_address|" \
+        -e "s|https://chat.example.com|http://$chat_address|" docs/tutorial.md
+}
+# Prints the content of the first fenced block of a page that has TEXT, and fails if there is none.
+block_of() { # block_of PAGE LANGUAGE TEXT
+    awk -v fence="\`\`\`$2" -v text="$3" '
+        $0 == fence { inside = 1; block = ""; next }
+        inside && $0 == "```" { inside = 0; if (index(block, text)) { printf "%s", block; found = 1; exit } }
+        inside { block = block $0 "\n" }
+        END { exit !found }' "$1" || fail "$1 has no $2 block with '$3'"
+}
+follow_on() { on "$1" env --chdir "$2" HOME="$dir/ann" "${tour[@]}" "${@:3}" || fail "$3 differs"; } # NUMBER DIRECTORY PAGE [HOOK]
+point_shop_to() { sed -i "/ shop.example.com/s/^[^ ]*/$1/" "$dir"/machine-*/etc/hosts; } # point_shop_to ADDRESS
+
+# A file in the shared home directory carries each token to the next machine.
+create_cluster() {
+    # shellcheck disable=SC2016 # The shell on the machine expands it.
+    tutorial | sed -E -e "/$second_part/,\$d" -e 's/--join master$/& >token/' -e 's/ TOKEN / $(cat token) /' \
+        -e "s/^(m[123])[$] (.*)/$ \1 '\2'/" >"$dir/cluster.md"
+    "${tour[@]}" "$dir/cluster.md" || fail "the creation of the cluster differs"
+    quietly platformd settings set acme-directory "https://$acme_address/dir"
+    quietly platformd settings set acme-ca-file "$dir/pebble.pem"
+}
