@@ -121,7 +121,8 @@ async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Ve
             let blocked = blocked.map(BlockedRelocation::message).collect();
             let drain = drains.get(id).map(|drain| wire::drain::drain(drain, drain_status(&view, id)));
             let tasks = view.live_instances_on(id).count();
-            let mut agent = json!(agent(row, agent_status(row, &ineligible_agents), tasks, drain, blocked));
+            let mut agent =
+                json!(agent(row, agent_status(row, &ineligible_agents).as_str(), tasks, drain, blocked));
             deprecated::extend_agent(&mut agent);
             agent
         };

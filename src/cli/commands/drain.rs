@@ -12,7 +12,7 @@ use crate::client::json::Json;
 use crate::client::master_urls::MasterUrls;
 use crate::output::print;
 use crate::{DrainFlags, ExitError, exit_code};
-use platformd_core::api_types::agents::Agent;
+use platformd_core::api_types::agents::{Agent, AgentStatus};
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::members::MemberList;
 use platformd_core::domain::parse_duration;
@@ -243,7 +243,7 @@ impl Progress {
         let to_stop = self.left.min(instances);
         if is_overdue && !self.is_overdue && to_stop > 0 {
             let status = &response.status;
-            lines.push(if status == "ready" {
+            lines.push(if response.has_status(AgentStatus::Ready) {
                 format!("deadline passed; stopping {to_stop} of {instances} instances")
             } else {
                 format!(

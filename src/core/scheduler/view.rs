@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::api_types::agents::AgentStatus;
 use crate::domain::{AgentId, Strategy};
 use crate::state::{AgentAvailability, AgentRow, ClusterState};
 
@@ -43,12 +44,14 @@ pub(super) fn drain_reason(state: &ClusterState, agent: &AgentId) -> Option<Inel
 }
 
 /// The connection status of an agent. A drain does not affect it.
-pub fn agent_status(agent: &AgentRow, ineligible_agents: &IneligibleAgents) -> &'static str {
+pub fn agent_status(agent: &AgentRow, ineligible_agents: &IneligibleAgents) -> AgentStatus {
     match (agent.availability, ineligible_agents.get(&agent.info.id)) {
-        (AgentAvailability::Unreachable { .. }, _) => "unreachable",
-        (_, None | Some(IneligibleReason::Draining | IneligibleReason::Drained)) => "ready",
-        (_, Some(IneligibleReason::Silent { .. })) => "silent",
-        (_, Some(IneligibleReason::Closed { .. } | IneligibleReason::NotReconnected)) => "disconnected",
+        (AgentAvailability::Unreachable { .. }, _) => AgentStatus::Unreachable,
+        (_, None | Some(IneligibleReason::Draining | IneligibleReason::Drained)) => AgentStatus::Ready,
+        (_, Some(IneligibleReason::Silent { .. })) => AgentStatus::Silent,
+        (_, Some(IneligibleReason::Closed { .. } | IneligibleReason::NotReconnected)) => {
+            AgentStatus::Disconnected
+        }
     }
 }
 

@@ -141,7 +141,7 @@ pub fn agent_metrics(store: &Arc<dyn StateStore>, eligibility: &AgentEligibility
     let mut by_status: BTreeMap<&str, u64> = AGENT_STATUSES.map(|status| (status, 0)).into();
     for row in view.agents.values() {
         let status = drain_status(&view, &row.info.id);
-        let status = status.unwrap_or_else(|| agent_status(row, &ineligible_agents));
+        let status = status.unwrap_or_else(|| agent_status(row, &ineligible_agents).as_str());
         *by_status.entry(status).or_default() += 1;
     }
     for (status, agents) in by_status {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
+use platformd_core::api_types::agents::AgentStatus;
 use platformd_core::domain::{
     AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
 };
@@ -268,8 +269,11 @@ pub fn drain_progress(
     let drains = state.drains.iter().filter(|(agent, _)| only.is_none_or(|only| only == *agent));
     drains
         .map(|(agent, drain)| {
-            let status = state.agents.get(agent).map_or("ready", |row| agent_status(row, ineligible_agents));
-            let is_connected = status == "ready";
+            let status = state
+                .agents
+                .get(agent)
+                .map_or(AgentStatus::Ready, |row| agent_status(row, ineligible_agents));
+            let is_connected = status == AgentStatus::Ready;
             let (mut apps, mut blocked) = (BTreeMap::new(), BTreeMap::new());
             for row in state.instances_to_drain(agent) {
                 *apps.entry(row.app.clone()).or_default() += 1;

@@ -28,6 +28,7 @@ pub use self::masters::KnownMaster;
 pub use self::stored_images::LackingBlobs;
 use super::{AppHealth, app_health};
 use platformd_base::store::View;
+use platformd_core::api_types::agents::AgentStatus;
 use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
@@ -169,9 +170,12 @@ fn add_agents(
     let (mut totals, mut used) = ([Scalar::default(); 2], [Scalar::default(); 2]);
     for row in state.agents.values() {
         let (connection, drain) = (agent_status(row, ineligible_agents), drain_status(state, &row.info.id));
-        let is_ready = connection == "ready";
-        *status.agents.entry(drain.filter(|_| is_ready).unwrap_or(connection).to_owned()).or_default() += 1;
-        if connection != "unreachable" {
+        let is_ready = connection == AgentStatus::Ready;
+        *status
+            .agents
+            .entry(drain.filter(|_| is_ready).unwrap_or(connection.as_str()).to_owned())
+            .or_default() += 1;
+        if connection != AgentStatus::Unreachable {
             *status.agent_versions.entry(row.info.version.clone()).or_default() += 1;
             for (sum, amounts) in [(&mut totals, &row.info.totals), (&mut used, &row.used)] {
                 *sum = [sum[0].plus(amounts.cpus), sum[1].plus(amounts.mem)];

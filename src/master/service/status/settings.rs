@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{KnownMaster, LeaderFacts};
+use platformd_core::api_types::agents::AgentStatus;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{Level, MasterReport, Setting};
 use platformd_core::scheduler::agent_status;
@@ -18,7 +19,9 @@ pub(super) fn problems(state: &ClusterState, facts: &LeaderFacts) -> Vec<Problem
         agent_id: Some(row.info.id.to_string()),
         ..Problem::new(code, Subject::Agent(row.info.hostname.clone()), message)
     };
-    let ready = || state.agents.values().filter(|row| agent_status(row, &facts.ineligible_agents) == "ready");
+    let ready = || {
+        state.agents.values().filter(|row| agent_status(row, &facts.ineligible_agents) == AgentStatus::Ready)
+    };
     let failing = ready().flat_map(|row| {
         agent_failures(state, row)
             .into_iter()
