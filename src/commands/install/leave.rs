@@ -14,7 +14,7 @@ use super::caller::Caller;
 use super::layout::{Attempt, Layout, SECRETS_DIR, VOLUMES_DIR, delete, read_if_present};
 use super::services::{self, Registration, Service, authority_file, find_local_master};
 use crate::agent::driver::cgroup;
-use crate::api_types::agents::{Agent, AgentList};
+use crate::api_types::agents::{Agent, AgentList, AgentStatus};
 use crate::api_types::app_data::AppDataInfo;
 use crate::api_types::members::{Member, MemberIds, MemberList};
 use crate::api_types::settings::SettingList;
@@ -121,7 +121,7 @@ async fn leave_cluster(
         .as_ref()
         .and_then(|master| crate::raft::node_id(&master.data_dir))
         .map(|id| id.to_string());
-    let (own, others): (Vec<Member>, Vec<Member>) =
+    let (mut own, others): (Vec<Member>, Vec<Member>) =
         members.into_iter().partition(|it| Some(&it.id) == node.as_ref());
     if agent.is_none() && own.is_empty() {
         return Err(failed(format!(
@@ -129,6 +129,8 @@ async fn leave_cluster(
             cluster.url
         )));
     }
+    // The leader also lists a removed master that still runs. There is nothing left to remove of it.
+    own.retain(|member| !member.is_non_member);
     if !own.is_empty() {
         check_quorum(&others)?;
     }
@@ -218,7 +220,11 @@ async fn drain(cluster: &MasterClient, agent: &Agent, force: bool) -> Result<(),
         if std::mem::replace(&mut printed, left) != left {
             print(&format!("Draining: {left} left to move.\n"))?;
         }
-        if drain.blocked.iter().map(|app| app.instances).sum::<usize>() < left {
+        let blocked: usize = drain.blocked.iter().map(|app| app.instances).sum();
+        // Its instances are blocked only until it is back or unreachable.
+        let is_away =
+            current.has_status(AgentStatus::Disconnected) || current.has_status(AgentStatus::Silent);
+        if blocked < left || (is_away && !force) {
             movable_at = Instant::now();
         }
         if movable_at.elapsed() >= BLOCKED_TIME_MAX || started.elapsed() >= DRAIN_TIME_MAX {
