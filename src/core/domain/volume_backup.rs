@@ -52,6 +52,12 @@ impl RunSpec {
         self.backup.as_ref().and_then(|options| options.enabled).unwrap_or(true)
     }
 
+    /// Whether a `VOLUME` of the image that is in no backup deserves an alarm. A migration often uses the image of its
+    /// database only for the client in it.
+    pub fn needs_image_volumes(&self) -> bool {
+        self.is_backed_up() && self.completion != Some(super::Completion::Required)
+    }
+
     pub fn backup_pause(&self) -> Duration {
         self.backup.as_ref().and_then(|options| options.pause).unwrap_or(BACKUP_PAUSE)
     }

@@ -62,7 +62,11 @@ fn left_out(state: &ClusterState) -> BTreeSet<LeftOutData> {
         if let Some(current) = state.current(&volume.app)
             && matches!(state.image_volume_status(volume), ImageVolumeStatus::Needed)
         {
-            add(&volume.app, format!("{}, a VOLUME of its image", volume.path), !current.spec.is_backed_up());
+            add(
+                &volume.app,
+                format!("{}, a VOLUME of its image", volume.path),
+                !current.spec.needs_image_volumes(),
+            );
         }
     }
     all

@@ -130,6 +130,30 @@ fn lists_the_data_as_not_backed_up() {
 }
 
 #[test]
+fn migration_with_the_image_of_a_database_raises_no_alarm() {
+    let Some(shop) = has_programs(&["restic"]).then(|| Shop::new("migration", "1h")).flatten() else {
+        return;
+    };
+    let service = format!("image: '{}', network_mode: host", shop.image.name());
+    let file = shop.cluster.data_dir("compose.yaml");
+    let text = format!(
+        "name: shop
+services:
+  migrate: {{{service}, entrypoint: [sleep, '0']}}
+  db: {{{service}, entrypoint: [sleep, '999'], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+    );
+    fs::write(&file, text).unwrap();
+    shop.run(&format!("deploy {file}"));
+    let store = shop.cluster.data_dir("store");
+    fs::create_dir(&store).unwrap();
+    shop.run(&format!("volumes backup-to {store}"));
+    shop.wait_for_status("/shop/db");
+    shop.wait_for_status("a VOLUME of its image");
+    let status = eventually("the status", || shop.cluster.ask("/v1/status")).body;
+    assert!(!status.contains("/shop/migrate"), "{status}");
+}
+
+#[test]
 fn keeps_the_data_of_a_stopped_app_and_deletes_that_of_a_deleted_one() {
     let Some(mut shop) = Shop::new("expired", "0s") else { return };
     shop.deploy(1, "");

@@ -15,7 +15,7 @@ pub(super) fn problems(state: &ClusterState, whole_state: &ClusterState) -> Vec<
         let host = &agent.info.hostname;
         for volume in state.image_volumes_on(&agent.info.id) {
             let ImageVolume { name, app, path, .. } = volume;
-            let has_data = state.current(app).is_some_and(|current| current.spec.is_backed_up());
+            let has_data = state.current(app).is_some_and(|current| current.spec.needs_image_volumes());
             let (code, message) = match whole_state.image_volume_status(volume) {
                 ImageVolumeStatus::Needed if has_data && state.volume_backups.writing_policy().is_some() => (
                     ProblemCode::ImageVolumeUnprotected,
