@@ -12,10 +12,10 @@ use crate::client::json::Json;
 use crate::client::master_urls::MasterUrls;
 use crate::output::print;
 use crate::{DrainFlags, ExitError, exit_code};
-use platformd_core::api_types::agents::{Agent, AgentStatus};
+use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::members::MemberList;
-use platformd_core::domain::parse_duration;
+use platformd_core::domain::{AgentStatus, parse_duration};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::Level;
+use crate::domain::{AgentStatus, Level};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -48,34 +48,6 @@ impl Agent {
     /// The field is text, so that a client can print a status that a later release has added.
     pub fn has_status(&self, status: AgentStatus) -> bool {
         self.status == status.as_str()
-    }
-}
-
-/// The state of an agent's connection to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AgentStatus {
-    Ready,
-    /// Connected, but sends no messages.
-    Silent,
-    Disconnected,
-    /// Silent or disconnected for longer than the timeout.
-    Unreachable,
-}
-
-impl AgentStatus {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Silent => "silent",
-            Self::Disconnected => "disconnected",
-            Self::Unreachable => "unreachable",
-        }
-    }
-}
-
-impl std::fmt::Display for AgentStatus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -98,6 +98,34 @@ impl Incarnation {
     }
 }
 
+/// The state of an agent's connection to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgentStatus {
+    Ready,
+    /// Connected, but sends no messages.
+    Silent,
+    Disconnected,
+    /// Silent or disconnected for longer than the timeout.
+    Unreachable,
+}
+
+impl AgentStatus {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Silent => "silent",
+            Self::Disconnected => "disconnected",
+            Self::Unreachable => "unreachable",
+        }
+    }
+}
+
+impl std::fmt::Display for AgentStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -82,7 +82,7 @@ pub mod volume_backup;
 
 pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authorize};
 pub use address::Address;
-pub use agent::{AgentInfo, Incarnation};
+pub use agent::{AgentInfo, AgentStatus, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
 pub use app_data::{AppData, DataKind};
 pub use architecture::Architecture;

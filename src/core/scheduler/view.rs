@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::api_types::agents::AgentStatus;
-use crate::domain::{AgentId, Strategy};
+use crate::domain::{AgentId, AgentStatus, Strategy};
 use crate::state::{AgentAvailability, AgentRow, ClusterState};
 
 /// Reachable agents that get no new tasks now, and why.

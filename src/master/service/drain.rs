@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
-use platformd_core::api_types::agents::AgentStatus;
 use platformd_core::domain::{
-    AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
+    AgentId, AgentInfo, AgentStatus, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp,
+    Violation,
 };
 use platformd_core::planner::volume_moves::plan_drain_move;
 use platformd_core::scheduler::{

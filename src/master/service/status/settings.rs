@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{KnownMaster, LeaderFacts};
-use platformd_core::api_types::agents::AgentStatus;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::{Level, MasterReport, Setting};
+use platformd_core::domain::{AgentStatus, Level, MasterReport, Setting};
 use platformd_core::scheduler::agent_status;
 use platformd_core::state::{AgentRow, ClusterState};
 
