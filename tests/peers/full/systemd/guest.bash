@@ -2,9 +2,8 @@
 # The checks of ../systemd.sh. They run as root in its virtual machine, print one line each, and end at the first failure.
 # shellcheck disable=SC2317,SC2329 # Most functions are called through `check` and `eventually`.
 set -u
-busybox --install -s /usr/bin 2>/dev/null
-ip link set lo up
-cd /test || exit
+# shellcheck source=tests/peers/full/systemd/checks.bash
+source /test/checks.bash
 
 api=http://127.0.0.1:8080
 unit=/etc/systemd/system/platformd-agent.service
@@ -20,25 +19,6 @@ resources = "cpus:4;mem:1024;disk:100;ports:[31000-31100]"
 allow = "exec"
 TOML
 
-check() { # check WHAT COMMAND...
-    if "${@:2}" >output 2>&1; then
-        echo "ok: $1"
-        return
-    fi
-    echo "FAILED: $1"
-    tail -n 10 output
-    SYSTEMD_COLORS=0 journalctl --no-pager -n 60 -o cat -u platformd-master -u platformd-agent | grep -Ev 'left-over|unclean|remains running'
-    sleep 1
-    exit 1
-}
-eventually() {
-    local deadline=$((SECONDS + 30))
-    until "$@" >attempt 2>&1; do
-        [ "$SECONDS" -lt "$deadline" ] || { echo "timed out: $*"; cat attempt; return 1; }
-        sleep 1
-    done
-}
-is() { [ "$1" = "$2" ] || { echo "expected '$2', found '$1'"; return 1; }; }
 answers() { curl -sS "$api$1" | tee /dev/fd/3 | grep -q "$2"; } 3>answer
 is_settled() { answers /v2/deployments '^\[\]'; }
 put() { curl -sS --fail-with-body -X PUT -H 'Content-Type: application/json' -d "$2" "$api/v2/apps/$1"; }
@@ -105,12 +85,6 @@ configure_unit() { # configure_unit LINE...
     mkdir -p "$unit.d" && printf '%s\n' '[Service]' "$@" >"$unit.d/test.conf" && systemctl daemon-reload
 }
 
-finish() {
-    echo "all checks passed"
-    # The serial line needs a moment before the machine is switched off.
-    sleep 1
-    exit 0
-}
 # shellcheck source=tests/peers/full/systemd/package.bash
 source package.bash
 

@@ -1,23 +1,17 @@
 # The checks of the Debian package, for guest.bash: it is installed, `init` creates a cluster, and an upgrade restarts no task.
 # shellcheck disable=SC2317,SC2329 # Most functions are called through `check` and `eventually`.
 
-# The machine's packages are unpacked, but unknown to dpkg.
-install_package() { dpkg --force-depends -i /test/platformd_*-"$1"_*.deb && hash -r; }
-is_inactive() { ! systemctl is-active --quiet platformd-master platformd-agent; }
 main_pids() { systemctl show --value -p MainPID platformd-master platformd-agent | xargs; }
 has_other_pids() { # has_other_pids PID...
     local pid
     for pid in $(main_pids); do [[ " 0 $* " != *" $pid "* ]] || return; done
 }
 has_other_proxy() { [ "$(pgrep -c platformd-proxy)" = 1 ] && [ "$(pgrep platformd-proxy)" != "$1" ]; }
-# Exit code 7 is for warnings, such as the single master.
-has_no_problem() { platformd doctor || is $? 7; }
 
 check_package() {
     local api daemons proxy
     export HOME=/test
     rm -rf /etc/platformd.toml /etc/systemd/system/platformd-* /usr/local/bin/platformd /test/current /test/previous
-    mkdir -p /var/lib/dpkg /var/log && touch /var/lib/dpkg/status
     ip address add 198.51.100.1/32 dev lo
     check "the package is installed" install_package 1
     check "it starts nothing" is_inactive
