@@ -4,6 +4,8 @@
 # Exits with 77 without root, or if a program is missing and cannot be installed.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
+# Podman gets a new /dev/shm, which would hide the files of this script.
+[[ ${TMPDIR:-} != /dev/shm* ]] || unset TMPDIR
 . tests/peers/common.bash
 
 # The script starts again as process 1 of its namespaces, so that nothing outlives it.
