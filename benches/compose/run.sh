@@ -37,7 +37,11 @@ for network in compose one-host; do
 done
 
 # Each of these prints operations per second.
-postgres() { client "$1" postgres pgbench --no-vacuum --time "$seconds" "${@:2}" | awk '/^tps/ { print $3 }'; }
+postgres() {
+    # The time includes connecting. If that takes all of it, pgbench succeeds without a rate.
+    client "$1" postgres pgbench --no-vacuum --time "$seconds" "${@:2}" | awk '/^tps/ { print $3 }
+        /actually processed: 0$/ { print "pgbench ran no transaction in its turn; on a busy machine, raise TURN_SECONDS" >"/dev/stderr" }'
+}
 redis() { client "$1" redis redis-benchmark -h cache --csv -t get -n "$2" "${@:3}" | awk -F '"' '/^"GET/ { print $4 }'; }
 # redis-benchmark has no time limit. This number of requests keeps Compose busy for half of a turn.
 requests=$(redis compose 50000 | awk -v seconds="$seconds" '{ printf "%d", $1 * seconds / 2 }')
