@@ -10,8 +10,9 @@ use std::time::Duration;
 use platformd::agent::driver::docker::{Allow, DockerDriver, DockerSettings};
 use platformd::agent::driver::{TaskDriver, TaskHandle};
 use platformd::domain::{AgentId, LaunchContainer, TaskLaunch, Volume};
-use platformd::testkit::image::{self, TestImage, docker};
+use platformd::testkit::image::{TestImage, docker};
 use platformd::testkit::{a_container, has_root};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +20,7 @@ use super::suite::{a_launch, start, wait_for_end, within};
 use crate::docker_proxy::{CREATE, Call, DockerProxy, Fault, START};
 use crate::spawned::{eventually, platformd};
 
+const PAUSE: Call = ("POST", "/pause");
 const UNPAUSE: Call = ("POST", "/unpause");
 
 struct Host {
@@ -104,27 +106,55 @@ async fn refuses_link_that_appears_after_the_container_was_created() {
     assert_eq!((host.proxy.pending_faults().len(), outside.join("file").exists()), (1, false));
 }
 
+/// Starts a command in the container, and stops runc halfway. `None` if the start was faster than this.
+fn catch_start_of_command(id: &str) -> Option<Pid> {
+    let container = id.to_owned();
+    let command = std::thread::spawn(move || docker(&["exec", &container, "sh", "-c", ":"]));
+    while !command.is_finished() {
+        for process in std::fs::read_dir("/proc").unwrap().flatten() {
+            let read = |file: &str| std::fs::read_to_string(process.path().join(file)).unwrap_or_default();
+            if read("comm").starts_with("runc:[2") && read("cgroup").contains(id) {
+                let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
+                return kill_process(pid, Signal::STOP).ok().map(|()| pid);
+            }
+        }
+    }
+    None
+}
+
+/// Returns once the file has not grown for a while, or after 3 s, since the pause may fail.
+fn wait_until_still(file: &Path) {
+    for _ in 0..15 {
+        let before = std::fs::read(file).ok();
+        std::thread::sleep(Duration::from_millis(200));
+        if std::fs::read(file).ok() == before {
+            return;
+        }
+    }
+}
+
 #[tokio::test]
 async fn pause_holds_and_ends_although_it_catches_the_start_of_commands() {
     let Some(host) = Host::new().filter(|_| has_root()) else { return };
     let writer = host.launch("while :; do echo >> /data/ticks; sleep 0.01; done", &host.shared, false);
     let writer = start(&host.driver().await, &writer).await;
     let id = writer.container.clone().unwrap();
-    let running = Arc::new(());
-    for _ in 0..2 {
-        let (id, running) = (id.clone(), Arc::downgrade(&running));
-        std::thread::spawn(move || {
-            while running.strong_count() > 0 {
-                let _refused_while_paused = docker(&["exec", &id, "sh", "-c", ":"]);
-            }
-        });
-    }
+    let proxy = DockerProxy::start(host.dir.path().join("pause.sock"));
     let ticks = || std::fs::read(host.shared.join("ticks")).unwrap_or_default().len();
     let file = host.dir.path().join("pause");
-    let target = json!({ "Container": { "socket": image::socket(), "id": id } });
+    let target = json!({ "Container": { "socket": proxy.path(), "id": id } });
     let plan = json!({ "targets": [target], "limit": Duration::from_secs(40) });
     let mut held = 0;
-    for _ in 0..30 {
+    for _ in 0..5 {
+        let (id, ticks_file) = (id.clone(), host.shared.join("ticks"));
+        proxy.before(PAUSE, move || {
+            if let Some(runc) = (0..3).find_map(|_| catch_start_of_command(&id)) {
+                std::thread::spawn(move || {
+                    wait_until_still(&ticks_file);
+                    kill_process(runc, Signal::CONT)
+                });
+            }
+        });
         std::fs::write(&file, plan.to_string()).unwrap();
         let mut command = platformd(&["pause-tasks", file.to_str().unwrap()]);
         let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -142,5 +172,5 @@ async fn pause_holds_and_ends_although_it_catches_the_start_of_commands() {
         eventually("the container runs", || (ticks() > before).then_some(()));
         assert!(!is_paused(&writer));
     }
-    assert!(held >= 20, "{held}");
+    assert!(held >= 4, "{held}");
 }
