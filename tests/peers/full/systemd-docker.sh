@@ -39,5 +39,5 @@ arguments=(root=/dev/nvme0n1 rootwait rw init=/lib/systemd/systemd systemd.wants
 # These take long without KVM.
 arguments+=(systemd.mask={systemd-hwdb-update,systemd-journal-catalog-update,ldconfig}.service cryptomgr.notests)
 for _ in first second; do
-    boot "$release" on "${arguments[*]}" -m 3072 -drive "file=$dir/disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 || exit
+    boot "$release" on "${arguments[*]}" -drive "file=$dir/disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 || exit
 done

@@ -61,7 +61,8 @@ add_package() { # add_package ROOT REVISION
     DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 .ci/package --binary "$binary" --out "$1/test" --revision "$2" deb >/dev/null
 }
 
-qemu=(qemu-system-x86_64 -m 1536 -nic none -no-reboot -display none -monitor none)
+# Without a disk, files may take half of the memory, and an upgrade needs room for several copies of a development build.
+qemu=(qemu-system-x86_64 -m 3072 -nic none -no-reboot -display none -monitor none)
 # /dev/kvm may exist and not work, for example in a nested machine. Without a root file system, the kernel ends at once.
 choose_accelerator() {
     if timeout 5 "${qemu[@]}" -accel kvm -serial "file:$dir/probe" -kernel "$1" -append 'console=ttyS0 panic=-1' 2>/dev/null &&
