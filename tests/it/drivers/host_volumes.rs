@@ -10,7 +10,7 @@ use std::time::Duration;
 use platformd::agent::driver::docker::{Allow, DockerDriver, DockerSettings};
 use platformd::agent::driver::{TaskDriver, TaskHandle};
 use platformd::domain::{AgentId, LaunchContainer, TaskLaunch, Volume};
-use platformd::testkit::image::{TestImage, docker};
+use platformd::testkit::image::{self, TestImage, docker};
 use platformd::testkit::{a_container, has_root};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
