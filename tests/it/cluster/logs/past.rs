@@ -118,10 +118,10 @@ fn logs_failed_and_slow_requests_without_their_secrets() {
     );
     assert_eq!(lines[0][10], "my%20id%C2%9B2J");
     assert_eq!(run(&cluster, r"logs shop/failing --requests --grep \s200\s\d{1,3}ms").0, "");
-    for name in [request_files::PROBLEMS, request_files::OTHERS] {
-        let file = cluster.dir.path().join("agent0").join(request_files::DIR).join(name);
-        assert!(!std::fs::read_to_string(file).unwrap_or_default().contains("hunter2"));
-    }
+    let dir = cluster.dir.path().join("agent0").join(request_files::DIR);
+    let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+    let stored = read(request_files::PROBLEMS) + &read(request_files::OTHERS);
+    assert!(stored.contains("POST /cart 200") && !stored.contains("hunter2"), "{stored}");
     eventually("the sink has a request", || {
         documents
             .lock()
