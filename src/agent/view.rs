@@ -1,8 +1,9 @@
 //! State of a running agent for metrics and the agent's HTTP API. Updated by `event_loop`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use super::core::AgentCore;
@@ -49,34 +50,26 @@ struct Summary {
 }
 
 impl AgentView {
-    fn read_tasks(&self) -> RwLockReadGuard<'_, BTreeMap<TaskId, TaskRecord>> {
-        self.tasks.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write_tasks(&self) -> RwLockWriteGuard<'_, BTreeMap<TaskId, TaskRecord>> {
-        self.tasks.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn summary(&self) -> Summary {
-        self.summary.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.summary.read().clone()
     }
 
     /// Tasks ordered by id, including ended ones that are not removed yet.
     pub fn tasks(&self) -> Vec<TaskRecord> {
-        self.read_tasks().values().cloned().collect()
+        self.tasks.read().values().cloned().collect()
     }
 
     /// Also returns a single container of a pod, if `task` is its id.
     pub fn task(&self, task: &TaskId) -> Option<TaskRecord> {
-        let tasks = self.read_tasks();
+        let tasks = self.tasks.read();
         tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
     }
 
     /// The task that has, or had, the process, the output and the sandbox of `task`: its executor, or else itself.
     pub fn executor_or_task(&self, task: &TaskId) -> TaskId {
         let current =
-            self.read_tasks().get(task).and_then(|record| Some(record.launch.in_executor()?.0.clone()));
-        let former = self.former_executors.read().unwrap_or_else(PoisonError::into_inner);
+            self.tasks.read().get(task).and_then(|record| Some(record.launch.in_executor()?.0.clone()));
+        let former = self.former_executors.read();
         let former = former.iter().find(|(removed, _)| removed == task).map(|(_, executor)| executor);
         current.unwrap_or_else(|| former.unwrap_or(task).clone())
     }
@@ -90,7 +83,8 @@ impl AgentView {
     pub fn find_executor(&self, framework_id: &str, executor_id: &str) -> Option<TaskId> {
         let is_named =
             |record: &&TaskRecord| record.launch.executor_ids() == Some((framework_id, executor_id));
-        self.read_tasks()
+        self.tasks
+            .read()
             .values()
             .filter(is_named)
             .find(|record| !record.is_ended())
@@ -99,7 +93,7 @@ impl AgentView {
 
     /// The live executors that have started, and whether there are others.
     pub fn executor_handles(&self) -> (Vec<TaskHandle>, bool) {
-        let tasks = self.read_tasks();
+        let tasks = self.tasks.read();
         let live =
             || tasks.values().filter(|record| record.launch.executor_ids().is_some() && !record.is_ended());
         (
@@ -110,7 +104,7 @@ impl AgentView {
 
     /// Also for the volume of a project.
     pub fn is_volume_used(&self, volume: &InstanceId) -> bool {
-        self.read_tasks().values().any(|record| !record.is_ended() && uses_volume(&record.launch, volume))
+        self.tasks.read().values().any(|record| !record.is_ended() && uses_volume(&record.launch, volume))
     }
 
     /// For the simulator, whose backups have no files.
@@ -132,12 +126,12 @@ impl AgentView {
     /// Handles of all tasks that have started, each with its app. Includes ended ones that are not removed yet.
     pub(super) fn started_tasks(&self) -> Vec<(TaskHandle, String)> {
         let with_app = |record: &TaskRecord| Some((record.handle.clone()?, record.launch.app.clone()));
-        self.read_tasks().values().filter_map(with_app).collect()
+        self.tasks.read().values().filter_map(with_app).collect()
     }
 
     /// Handles of the running tasks, each with its app.
     pub(super) fn running_tasks(&self) -> Vec<(TaskHandle, String)> {
-        let tasks = self.read_tasks();
+        let tasks = self.tasks.read();
         let running = tasks.values().filter(|record| record.status.state == TaskState::Running);
         running.filter_map(|record| Some((record.handle.clone()?, record.launch.app.clone()))).collect()
     }
@@ -162,7 +156,7 @@ impl AgentView {
     }
 
     pub fn sample(&self, samples: &mut Samples) {
-        let tasks = self.read_tasks();
+        let tasks = self.tasks.read();
         for state in TaskState::ALL {
             let name = state.as_str().trim_start_matches("TASK_").to_ascii_lowercase();
             let count = tasks.values().filter(|record| record.status.state == state).count();
@@ -181,14 +175,14 @@ impl AgentView {
     }
 
     pub(super) fn set_task(&self, record: &TaskRecord) {
-        self.write_tasks().insert(record.task().clone(), record.clone());
+        self.tasks.write().insert(record.task().clone(), record.clone());
         self.changes.send_replace(());
     }
 
     pub(super) fn remove_task(&self, task: &TaskId) {
-        let removed = self.write_tasks().remove(task);
+        let removed = self.tasks.write().remove(task);
         if let Some((executor, _)) = removed.as_ref().and_then(|record| record.launch.in_executor()) {
-            let mut former = self.former_executors.write().unwrap_or_else(PoisonError::into_inner);
+            let mut former = self.former_executors.write();
             former.push_back((task.clone(), executor.clone()));
             if former.len() > FORMER_EXECUTORS_MAX {
                 former.pop_front();
@@ -197,7 +191,7 @@ impl AgentView {
     }
 
     pub(super) fn update(&self, core: &AgentCore) {
-        *self.summary.write().unwrap_or_else(PoisonError::into_inner) = Summary {
+        *self.summary.write() = Summary {
             is_registered: core.is_registered(),
             last_fence: core.last_fence().cloned(),
             unacknowledged: core.unacknowledged_count(),
@@ -209,11 +203,11 @@ impl AgentView {
 
     /// Why a leader has refused this agent since its last registration.
     pub(super) fn refusal(&self) -> Option<String> {
-        self.refusal.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.refusal.read().clone()
     }
 
     pub(super) fn set_refusal(&self, reason: Option<String>) {
-        *self.refusal.write().unwrap_or_else(PoisonError::into_inner) = reason;
+        *self.refusal.write() = reason;
     }
 
     pub(super) fn set_log_sink(&self, url: Option<FileContent>) {
@@ -221,6 +215,6 @@ impl AgentView {
     }
 
     pub(super) fn set_disconnected(&self) {
-        self.summary.write().unwrap_or_else(PoisonError::into_inner).is_registered = false;
+        self.summary.write().is_registered = false;
     }
 }

@@ -1,7 +1,7 @@
 //! The users of `--http-credentials`, the forms in which clients send passwords and tokens, and why they are rejected.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use parking_lot::RwLock;
 use ring::digest::{SHA256, digest};
 
 use crate::error::ApiError;
@@ -73,15 +74,15 @@ impl Credentials {
 
     /// Accepts the users of `other` from now on, and no others. Returns their number.
     pub fn replace_users(&self, other: &Self) -> usize {
-        let users = other.users.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let users = other.users.read().clone();
         let count = users.len();
-        *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
-        *self.text.write().unwrap_or_else(PoisonError::into_inner) = other.expose_text();
+        *self.users.write() = users;
+        *self.text.write() = other.expose_text();
         count
     }
 
     pub(crate) fn expose_text(&self) -> String {
-        self.text.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.text.read().clone()
     }
 
     /// Value of the `Authorization` header with the first credentials of the file.
@@ -96,12 +97,12 @@ impl Credentials {
     }
 
     pub(crate) fn user_with_digest(&self, given: &PasswordDigest) -> Option<Arc<str>> {
-        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
+        let users = self.users.read();
         users.iter().find(|(_, valid)| valid.contains(given)).map(|(name, _)| Arc::clone(name))
     }
 
     pub(crate) fn has_user(&self, name: &str) -> bool {
-        self.users.read().unwrap_or_else(PoisonError::into_inner).iter().any(|(user, _)| **user == *name)
+        self.users.read().iter().any(|(user, _)| **user == *name)
     }
 }
 

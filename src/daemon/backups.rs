@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api;
@@ -44,16 +45,12 @@ impl Backups {
         Self { store, clock, encoding: Arc::default(), progress: Mutex::default() }
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn now(&self) -> Timestamp {
         Timestamp::from_millis(self.clock.now_millis())
     }
 
     pub(super) fn sample(&self, samples: &mut Samples) {
-        let progress = self.progress();
+        let progress = self.progress.lock();
         samples.set_count(&metrics::BACKUP_FAILURES, &[], progress.failures);
         if let Some(latest) = progress.latest {
             samples.set(&metrics::BACKUP_AGE, &[], self.now().since(latest).as_secs_f64());
@@ -65,15 +62,15 @@ impl Backups {
         let bytes = self.encode_at(self.store.snapshot(), now).await?;
         let (dir, path) = (settings.dir.clone(), settings.dir.join(file_name(cluster, now)));
         self.in_directory(move || write_and_check(&dir, &path, &bytes)).await?;
-        self.progress().latest = Some(now);
+        self.progress.lock().latest = Some(now);
         let (settings, cluster) = (settings.clone(), cluster.clone());
         self.in_directory(move || delete_oldest(&settings, &cluster, now)).await
     }
 
     async fn in_directory<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        self.progress().busy_since = Some(Instant::now());
+        self.progress.lock().busy_since = Some(Instant::now());
         let result = env::blocking(work).await;
-        self.progress().busy_since = None;
+        self.progress.lock().busy_since = None;
         result
     }
 
@@ -93,18 +90,18 @@ impl BackupDirectory for Backups {
         let now = self.now();
         Box::pin(async move {
             let latest = self.in_directory(move || latest_intact(&dir, &cluster, now)).await;
-            self.progress().latest = latest;
+            self.progress.lock().latest = latest;
         })
     }
 
     fn latest(&self) -> Option<Timestamp> {
-        self.progress().latest
+        self.progress.lock().latest
     }
 
     fn write(&self, settings: BackupSettings, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let written = self.write_and_expire(&settings, &cluster).await;
-            let mut progress = self.progress();
+            let mut progress = self.progress.lock();
             progress.failure = written.as_ref().err().map(ToString::to_string);
             progress.failures += u64::from(written.is_err());
             written
@@ -112,7 +109,7 @@ impl BackupDirectory for Backups {
     }
 
     fn close(&self) {
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         *progress = Progress { failures: progress.failures, ..Progress::default() };
     }
 }
@@ -129,7 +126,7 @@ impl api::Backups for Backups {
     }
 
     fn problem(&self) -> Option<String> {
-        let progress = self.progress();
+        let progress = self.progress.lock();
         let is_stuck = progress.busy_since.is_some_and(|since| since.elapsed() > WRITE_TIME_MAX);
         let why = if is_stuck { "the directory does not respond" } else { progress.failure.as_deref()? };
         let latest = progress

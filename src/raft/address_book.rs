@@ -4,9 +4,10 @@
 //! restart on other ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -71,31 +72,23 @@ pub(crate) struct ReportedMembers {
 }
 
 impl AddressBook {
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<u64, KnownPeer>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn unanswered(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn awaited(&self) -> MutexGuard<'_, Vec<String>> {
-        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
+        self.awaited.lock()
     }
 
     /// Records the members that have not answered the latest round of queries.
     pub(crate) fn record_unanswered(&self, nodes: &[u64]) {
-        let mut unanswered = self.unanswered();
+        let mut unanswered = self.unanswered.lock();
         let count = |node: &u64| (*node, unanswered.get(node).map_or(1, |count| count.saturating_add(1)));
         *unanswered = nodes.iter().map(count).collect();
     }
 
     pub(crate) fn is_reachable(&self, node: u64) -> bool {
-        self.unanswered().get(&node).is_none_or(|count| *count < UNANSWERED_MAX)
+        self.unanswered.lock().get(&node).is_none_or(|count| *count < UNANSWERED_MAX)
     }
 
     pub(crate) fn record(&self, peer_info: &PeerInfo) {
-        self.unanswered().remove(&peer_info.node);
+        self.unanswered.lock().remove(&peer_info.node);
         let PeerInfo { node, addresses, membership_version, members, release, .. } = peer_info;
         let release = release.clone();
         let members = ReportedMembers { version: *membership_version, nodes: members.clone() };
@@ -120,7 +113,7 @@ impl AddressBook {
             round_trip: None,
             joining,
         };
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == peer.addresses) {
             *known = KnownPeer { round_trip: known.round_trip, ..peer };
             return;
@@ -136,20 +129,20 @@ impl AddressBook {
     }
 
     pub(crate) fn record_round_trip(&self, node: u64, round_trip: Duration) {
-        if let Some(peer) = self.peers().get_mut(&node) {
+        if let Some(peer) = self.peers.lock().get_mut(&node) {
             peer.round_trip = Some(round_trip);
         }
     }
 
     /// The round trip to a master, the state of its disk and its election timeout, if it has reported recently.
     pub(crate) fn timing(&self, node: u64) -> Option<(Option<Duration>, DiskReport, Option<Duration>)> {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let peer = peers.get(&node).filter(|peer| peer.last_seen.elapsed() < PEER_EXPIRY)?;
         Some((peer.round_trip, peer.disk, peer.election_timeout))
     }
 
     pub(crate) fn lagging(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.lagging.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lagging.lock()
     }
 
     /// Completes when a master reports a new address.
@@ -158,12 +151,12 @@ impl AddressBook {
     }
 
     pub(crate) fn get(&self, node: u64) -> Option<MasterNode> {
-        self.peers().get(&node).map(|peer| peer.addresses.clone())
+        self.peers.lock().get(&node).map(|peer| peer.addresses.clone())
     }
 
     /// The ids and cluster addresses of running masters that wait to be admitted.
     pub(crate) fn empty_joining_peers(&self) -> Vec<(u64, String)> {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let waiting = peers.iter().filter(|(_, peer)| {
             peer.joining == Some(JoinProgress::EmptyLog) && peer.last_seen.elapsed() < PEER_EXPIRY
         });
@@ -175,35 +168,35 @@ impl AddressBook {
         let is_ready = |peer: &KnownPeer| {
             peer.joining == Some(JoinProgress::Ready) && peer.last_seen.elapsed() < PEER_EXPIRY
         };
-        self.peers().get(&node).is_some_and(is_ready)
+        self.peers.lock().get(&node).is_some_and(is_ready)
     }
 
     /// What a master reported last about its machine, however long ago.
     pub(crate) fn report(&self, node: u64) -> Option<Arc<MasterReport>> {
-        self.peers().get(&node)?.report.clone()
+        self.peers.lock().get(&node)?.report.clone()
     }
 
     /// The release that a master reported last, however long ago.
     pub(crate) fn release(&self, node: u64) -> Option<Release> {
-        self.peers().get(&node).map(|peer| peer.release.clone())
+        self.peers.lock().get(&node).map(|peer| peer.release.clone())
     }
 
     /// The current time on a master's clock, if it has reported recently.
     pub(crate) fn clock(&self, node: u64) -> Option<Timestamp> {
-        let (clock, age) = self.peers().get(&node).map(|peer| (peer.clock, peer.last_seen.elapsed()))?;
+        let (clock, age) = self.peers.lock().get(&node).map(|peer| (peer.clock, peer.last_seen.elapsed()))?;
         clock.filter(|_| age < PEER_EXPIRY).map(|clock| clock.plus(age))
     }
 
     /// The latest membership that any running master has reported.
     pub(crate) fn latest_members(&self) -> ReportedMembers {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let live = peers.values().filter(|peer| peer.last_seen.elapsed() < PEER_EXPIRY);
         live.map(|peer| &peer.members).max_by_key(|members| members.version).cloned().unwrap_or_default()
     }
 
     /// Masters that have reported recently, and `own`, which does not report to itself.
     pub(crate) fn live_peers(&self, own: u64) -> BTreeMap<u64, MasterNode> {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let live =
             peers.iter().filter(|(node, peer)| **node == own || peer.last_seen.elapsed() < PEER_EXPIRY);
         live.map(|(node, peer)| (*node, peer.addresses.clone())).collect()

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -293,11 +294,11 @@ impl RaftHandle {
         running.peer_discovery.abort();
         let _ = self.raft().shutdown().await;
         // The watcher publishes that this master is no longer the leader, and then stops.
-        let watcher = running.leadership_watcher.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let watcher = running.leadership_watcher.lock().take();
         if let Some(watcher) = watcher {
             let _ = timeout(SHUTDOWN_TIMEOUT, watcher).await;
         }
-        let log_closed = running.log_closed.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let log_closed = running.log_closed.lock().take();
         if let Some(log_closed) = log_closed
             && timeout(SHUTDOWN_TIMEOUT, log_closed).await.is_err()
         {

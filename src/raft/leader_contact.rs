@@ -3,9 +3,9 @@
 //! openraft reports the last leader until another one is elected. That may never happen, for example if
 //! this master is in a minority that is disconnected from the other masters.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -40,12 +40,8 @@ impl LeaderContact {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn record(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.last = Some(Instant::now());
         if std::mem::take(&mut state.was_silent) {
             self.resumed.notify_one();
@@ -54,13 +50,13 @@ impl LeaderContact {
 
     /// Whether any leader has contacted this master since it started.
     pub(crate) fn has_had_contact(&self) -> bool {
-        self.state().last.is_some()
+        self.state.lock().last.is_some()
     }
 
     /// Time until the leader counts as silent. `None` if it already does; the next contact then completes
     /// [`LeaderContact::resumed`].
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let remaining = state.last.and_then(|last| self.timeout.checked_sub(last.elapsed()));
         let remaining = remaining.filter(|remaining| !remaining.is_zero());
         state.was_silent = remaining.is_none();
@@ -74,7 +70,7 @@ impl LeaderContact {
 
     /// Time since the last contact, or else since the start.
     pub(crate) fn silence(&self) -> Duration {
-        self.state().last.unwrap_or(self.started_at).elapsed()
+        self.state.lock().last.unwrap_or(self.started_at).elapsed()
     }
 
     /// Call it when a connection has ended on which a leader sent heartbeats.

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats and log entries use separate connections, and either may be the only one to get the conflict.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use super::messages::AppendReply;
 
@@ -22,7 +22,7 @@ struct Acknowledged {
 impl LogLoss {
     /// Returns whether this reply to a request of `leader_term` is the first to show a loss.
     pub(crate) fn record(&self, leader_term: u64, reply: &AppendReply) -> bool {
-        let mut acknowledged = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut acknowledged = self.acknowledged.lock();
         match reply {
             AppendReply::Done(upto) => {
                 *acknowledged =

@@ -6,12 +6,13 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::data_dir::Identity;
@@ -63,17 +64,13 @@ pub(crate) struct LogReader {
 impl LogReader {
     /// Index of the last entry that can be purged so that at least `min_bytes` of entries remain.
     pub(crate) fn last_purgeable(&self, min_bytes: usize) -> Option<u64> {
-        let memory = self.memory();
+        let memory = self.memory.lock();
         let mut remaining_bytes = 0;
         memory.entries.iter().rev().find_map(|(index, entry)| {
             let is_purgeable = remaining_bytes >= min_bytes;
             remaining_bytes += records::entry_bytes(entry);
             is_purgeable.then_some(*index)
         })
-    }
-
-    fn memory(&self) -> MutexGuard<'_, InMemoryLog> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +135,7 @@ impl LogStore {
     }
 
     fn is_empty(&self) -> bool {
-        let memory = self.reader.memory();
+        let memory = self.reader.memory.lock();
         memory.vote.is_none() && memory.purged.is_none() && memory.entries.is_empty()
     }
 
@@ -147,7 +144,7 @@ impl LogStore {
     }
 
     fn update_counters(&self) {
-        let memory = self.reader.memory();
+        let memory = self.reader.memory.lock();
         self.counters.log_entries.store(memory.entries.len() as u64, Ordering::Relaxed);
         self.counters.log_bytes.store(memory.bytes as u64, Ordering::Relaxed);
     }
@@ -177,14 +174,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
         if is_empty_range(bounds) {
             return Ok(Vec::new());
         }
-        Ok(self.memory().entries.range(bounds).map(|(_, entry)| entry.clone()).collect())
+        Ok(self.memory.lock().entries.range(bounds).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
         }
-        let memory = self.memory();
+        let memory = self.memory.lock();
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in memory.entries.range(start..end).map(|(_, entry)| entry) {
@@ -198,7 +195,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.memory().vote)
+        Ok(self.memory.lock().vote)
     }
 }
 
@@ -216,7 +213,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let memory = self.reader.memory();
+        let memory = self.reader.memory.lock();
         let last = memory.entries.values().next_back().map(RaftEntry::log_id);
         Ok(LogState { last_purged_log_id: memory.purged, last_log_id: last.or(memory.purged) })
     }
@@ -226,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.reader.memory().vote = Some(*vote);
+        self.reader.memory.lock().vote = Some(*vote);
         self.append_durably(Record::Vote((*vote).into())).await?;
         // A master saves a vote before it appends any entry.
         match self.identity_to_update.take() {
@@ -236,13 +233,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.reader.memory().committed = committed;
+        self.reader.memory.lock().committed = committed;
         let record = Record::Committed(committed.map(Into::into));
         self.send(Append::new(&[record], false, OnDone::Ignore)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.reader.memory().committed)
+        Ok(self.reader.memory.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -254,7 +251,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let records: Vec<Record> =
             entries.iter().map(|entry| Record::Entry(EntryRecord::from(entry))).collect();
         {
-            let mut memory = self.reader.memory();
+            let mut memory = self.reader.memory.lock();
             for entry in entries {
                 memory.bytes += records::entry_bytes(&entry);
                 memory.entries.insert(entry.index(), entry);
@@ -265,13 +262,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.reader.memory().truncate_after(last);
+        self.reader.memory.lock().truncate_after(last);
         self.update_counters();
         self.append_durably(Record::TruncateAfter(last.map(Into::into))).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.reader.memory().purge(upto);
+        self.reader.memory.lock().purge(upto);
         self.update_counters();
         self.append_durably(Record::Purge(upto.into())).await
     }

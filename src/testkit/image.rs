@@ -12,7 +12,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use parking_lot::Mutex;
 
 use super::not_run::{is_collected, test_not_run};
 
@@ -55,7 +57,7 @@ impl TestImage {
         if !can_build() {
             return None;
         }
-        let mut images = IMAGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut images = IMAGES.lock();
         let image = images.entry(version.to_owned()).or_insert_with(|| {
             let name = format!("{REPOSITORY}:{}-{version}", claim_repository());
             // Another process must not move the tag to an image of its own.

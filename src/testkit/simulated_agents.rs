@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
@@ -104,10 +105,6 @@ struct Task {
     sent_at: Instant,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl SimulatedAgents {
     /// Starts the agents in the current Tokio runtime.
     pub fn start(settings: SimulatedAgentsSettings) -> Self {
@@ -144,7 +141,7 @@ impl SimulatedAgents {
     /// All running tasks with their agents.
     pub fn running(&self) -> BTreeSet<(TaskId, AgentId)> {
         let tasks = |agent: &Arc<Agent>| {
-            let local_state = locked(&agent.local_state);
+            let local_state = agent.local_state.lock();
             let live = local_state.tasks.iter().filter(|(_, task)| !task.status.state.is_terminal());
             live.map(|(id, _)| (id.clone(), agent.info.id.clone())).collect::<Vec<_>>()
         };
@@ -155,7 +152,7 @@ impl SimulatedAgents {
 impl Shared {
     /// Sets the leader to `hint` if it is still `known`. Another agent may have updated it already.
     fn update_leader(&self, known: &Option<String>, hint: &Option<String>) {
-        let mut leader = locked(&self.leader);
+        let mut leader = self.leader.lock();
         if *leader == *known {
             leader.clone_from(hint);
         }
@@ -196,7 +193,7 @@ impl Agent {
     async fn run(self: Arc<Self>, shared: Arc<Shared>) {
         let mut at = 0;
         loop {
-            let known = locked(&shared.leader).clone();
+            let known = shared.leader.lock().clone();
             let masters = &shared.settings.masters;
             let Some(address) = known.clone().or_else(|| masters.get(at % masters.len().max(1)).cloned())
             else {
@@ -225,8 +222,8 @@ impl Agent {
         drop(permit);
         let (heartbeat_interval, protocol) = match first {
             Some(FromMaster::Welcome { fence, heartbeat_millis, protocol }) => {
-                *locked(&shared.leader) = Some(address.to_owned());
-                locked(&self.local_state).fence = Some(fence);
+                *shared.leader.lock() = Some(address.to_owned());
+                self.local_state.lock().fence = Some(fence);
                 (Duration::from_millis(heartbeat_millis), protocol)
             }
             Some(FromMaster::Redirect { leader }) => return Ok(leader),
@@ -318,7 +315,7 @@ impl Agent {
     fn usage(&self, period: Duration) -> MeasurementReport {
         let millis = period.as_secs() * 1_000;
         let mut apps: BTreeMap<String, UsageTotals> = BTreeMap::new();
-        for app in locked(&self.local_state).tasks.keys().filter_map(TaskId::app) {
+        for app in self.local_state.lock().tasks.keys().filter_map(TaskId::app) {
             let sum = apps.entry(app.to_string()).or_default();
             sum.tasks += 1;
             sum.cpu_micros += millis * 10;
@@ -328,7 +325,7 @@ impl Agent {
     }
 
     fn registration(&self) -> Register {
-        let local_state = locked(&self.local_state);
+        let local_state = self.local_state.lock();
         let is_reported = |task: &Task| !task.status.state.is_terminal() || !task.unacknowledged.is_empty();
         let tasks = local_state.tasks.iter().filter(|(_, task)| is_reported(task));
         Register {
@@ -348,7 +345,7 @@ impl Agent {
 
     /// Returns false for messages of an earlier leader.
     fn accept_fence(&self, fence: &Fence) -> bool {
-        let mut local_state = locked(&self.local_state);
+        let mut local_state = self.local_state.lock();
         let is_accepted = local_state.fence.as_ref().is_none_or(|seen| fence.is_at_least(seen));
         if is_accepted {
             local_state.fence = Some(fence.clone());
@@ -359,7 +356,7 @@ impl Agent {
     /// Handles launches and kills. Returns the status updates, one list per message.
     fn assign(&self, assignments: Vec<Assignment>, shared: &Shared) -> Vec<Vec<StatusUpdate>> {
         let (mut starting, mut others) = (Vec::new(), Vec::new());
-        let mut local_state = locked(&self.local_state);
+        let mut local_state = self.local_state.lock();
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => {
@@ -394,7 +391,7 @@ impl Agent {
     }
 
     fn acknowledge(&self, updates: &[UpdateId], shared: &Shared) {
-        let mut local_state = locked(&self.local_state);
+        let mut local_state = self.local_state.lock();
         for id in updates {
             let Some(task) = local_state.tasks.get_mut(&id.task) else { continue };
             let is_acknowledged = |update: &StatusUpdate| update.id.seq <= id.seq;
@@ -417,7 +414,7 @@ impl Agent {
     /// Unacknowledged updates that were last sent at least `age` ago.
     fn unacknowledged(&self, age: Duration) -> Vec<StatusUpdate> {
         let now = Instant::now();
-        let mut guard = locked(&self.local_state);
+        let mut guard = self.local_state.lock();
         let LocalState { tasks, unacknowledged, .. } = &mut *guard;
         let mut updates = Vec::new();
         for id in unacknowledged.iter() {

@@ -1,9 +1,10 @@
 //! The traffic proxy of a simulated host. It applies each table at once, and survives restarts of the agent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use parking_lot::{Mutex, MutexGuard};
 use platformd::agent::{HostProxy, PrivatePorts};
 use platformd::domain::{AgentId, PortRanges, TaskId};
 use platformd::protocol::{RecentTraffic, Routes, RoutesApplied, ServiceRoutes};
@@ -22,7 +23,7 @@ impl SimulatedProxy {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, ServiceRoutes>> {
-        self.services.lock().unwrap_or_else(PoisonError::into_inner)
+        self.services.lock()
     }
 
     /// Tasks to which it would forward requests.

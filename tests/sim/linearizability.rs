@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// How an object behaves if operations happen one after another.
 pub trait Model: Clone + Debug + Default + Ord {
@@ -41,7 +42,7 @@ type Candidate<M> = (M, BTreeSet<usize>);
 
 impl<M: Model> History<M> {
     fn calls(&self) -> MutexGuard<'_, Vec<Call<M::Operation>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn record(&self, call: Call<M::Operation>) {

@@ -1,8 +1,10 @@
 //! Records the history of a run and checks it against the promises of docs/reference/reliability.md.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use platformd::domain::TaskId;
 use platformd::protocol::Fence;
@@ -97,7 +99,7 @@ pub struct Oracle(Arc<Mutex<Inner>>);
 
 impl Oracle {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn set_time(&self, now: Duration) {

@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
 use platformd::agent::driver::fake::FakeMachine;
 use platformd::agent::{AgentDataDir, AgentSettings, AgentView, HostProxy};
 use platformd::controllers::LivenessLimits;
@@ -95,11 +96,11 @@ impl Machine {
     }
 
     fn set_view(&self, view: &Arc<AgentView>) {
-        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(view));
+        *self.view.lock() = Some(Arc::clone(view));
     }
 
     pub fn check_accepted_leader(&self, oracle: &Oracle) {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let view = self.view.lock().clone();
         if let Some(fence) = view.and_then(|view| view.last_fence()) {
             oracle.check_accepted_leader(&self.name, &fence);
         }

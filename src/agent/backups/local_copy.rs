@@ -11,9 +11,10 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use tokio::time::sleep;
@@ -116,7 +117,7 @@ impl LocalCopy {
         work: impl FnOnce(&mut TreeCopier) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let copier = Arc::clone(&self.copier);
-        env::blocking(move || work(&mut copier.lock().unwrap_or_else(PoisonError::into_inner))).await
+        env::blocking(move || work(&mut copier.lock())).await
     }
 
     pub(super) async fn create(&self) -> io::Result<()> {

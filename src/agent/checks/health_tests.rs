@@ -44,16 +44,16 @@ fn a_check(protocol: HealthProtocol) -> HealthCheck {
 }
 
 /// Serves a fixed response on a free port. Returns the port and the last request.
-async fn serve(response: &'static str) -> (u16, Arc<std::sync::Mutex<String>>) {
+async fn serve(response: &'static str) -> (u16, Arc<parking_lot::Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let received_request = Arc::new(std::sync::Mutex::new(String::new()));
+    let received_request = Arc::new(parking_lot::Mutex::new(String::new()));
     let last_request = Arc::clone(&received_request);
     env::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = vec![0; 1024];
             let count = stream.read(&mut request).await.unwrap_or(0);
-            *last_request.lock().unwrap() = String::from_utf8_lossy(&request[..count]).into_owned();
+            *last_request.lock() = String::from_utf8_lossy(&request[..count]).into_owned();
             let _ = stream.write_all(response.as_bytes()).await;
             if response.is_empty() {
                 tokio::time::sleep(TIMEOUT).await;
@@ -167,7 +167,7 @@ async fn reports_cause_of_invalid_or_missing_response() {
 async fn sends_health_check_path_and_host_header() {
     let (port, received_request) = serve("HTTP/1.1 200 OK\r\n\r\n").await;
     next_result(&mut start(a_check(HealthProtocol::Http), Some(port), FakeMachine::new().driver())).await;
-    let received_request = received_request.lock().unwrap().clone();
+    let received_request = received_request.lock().clone();
     assert!(received_request.starts_with("GET /health HTTP/1.1\r\n"), "{received_request}");
     assert!(received_request.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{received_request}");
 }

@@ -6,9 +6,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio_util::sync::CancellationToken;
 
@@ -138,18 +139,17 @@ impl Fetcher {
         let hash = digest(&SHA256, artifact.uri.as_bytes());
         let name: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let cached = self.cache.join(&name);
-        let lock = Arc::clone(self.downloads().entry(name.clone()).or_default());
+        let lock = Arc::clone(self.downloads.lock().entry(name.clone()).or_default());
         let guard = loop {
             match lock.try_lock() {
-                Ok(guard) => break guard,
-                Err(TryLockError::Poisoned(poisoned)) => break poisoned.into_inner(),
-                Err(TryLockError::WouldBlock) if cancelled.is_cancelled() => return Err(STOPPED.to_owned()),
-                Err(TryLockError::WouldBlock) => std::thread::sleep(CANCEL_INTERVAL),
+                Some(guard) => break guard,
+                None if cancelled.is_cancelled() => return Err(STOPPED.to_owned()),
+                None => std::thread::sleep(CANCEL_INTERVAL),
             }
         };
         let copied = self.copy_locked(artifact, &cached, target, cancelled);
         drop(guard);
-        self.downloads().remove(&name);
+        self.downloads.lock().remove(&name);
         evict(&self.cache, CACHE_BYTES_MAX);
         copied
     }
@@ -177,10 +177,6 @@ impl Fetcher {
         let file = File::options().write(true).open(cached);
         let used = file.and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH + now));
         used.and_then(|()| fs::copy(cached, target)).map(drop).map_err(|error| error.to_string())
-    }
-
-    fn downloads(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<Mutex<()>>>> {
-        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn download(

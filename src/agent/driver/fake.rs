@@ -4,11 +4,12 @@
 //! `trap '' TERM`, joined by `;`. Any other command runs until it is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -83,40 +84,40 @@ impl FakeMachine {
     /// Simulates the exit of a running task.
     pub fn end(&self, task: &TaskId, exit: Exit, message: &str) {
         let ended = self.ended(exit, message);
-        if let Some(task) = self.lock().tasks.get_mut(task) {
+        if let Some(task) = self.inner.lock().tasks.get_mut(task) {
             task.end(ended);
         }
     }
 
     /// Running tasks that the agent has stopped since the last call.
     pub fn take_stopped(&self) -> Vec<TaskId> {
-        std::mem::take(&mut self.lock().stopped)
+        std::mem::take(&mut self.inner.lock().stopped)
     }
 
     /// Removes all tasks, as if the machine had rebooted.
     pub fn reboot(&self) {
-        let gone = std::mem::take(&mut self.lock().tasks);
+        let gone = std::mem::take(&mut self.inner.lock().tasks);
         gone.values().for_each(|task| task.changed.notify_waiters());
     }
 
     /// Refuses all later launches with this image.
     pub fn remove_image(&self, image: &str) {
-        self.lock().missing_images.insert(image.to_owned());
+        self.inner.lock().missing_images.insert(image.to_owned());
     }
 
     /// While unavailable, every call fails with [`DriverError::Unavailable`]. Tasks keep running.
     pub fn set_unavailable(&self, is_unavailable: bool) {
-        self.lock().is_unavailable = is_unavailable;
+        self.inner.lock().is_unavailable = is_unavailable;
     }
 
     /// Sets the duration of later starts.
     pub fn set_start_duration(&self, duration: Duration) {
-        self.lock().start_duration = duration;
+        self.inner.lock().start_duration = duration;
     }
 
     /// Sets the exit code of COMMAND checks of an app's tasks. The default is 0.
     pub fn set_check_result(&self, app: &str, code: i32) {
-        self.lock().check_results.insert(app.to_owned(), code);
+        self.inner.lock().check_results.insert(app.to_owned(), code);
     }
 
     /// Launches of all running tasks in the order of their ids.
@@ -127,37 +128,33 @@ impl FakeMachine {
 
     /// Instances with persistent volumes, in the order of their ids. Volumes survive a reboot.
     pub fn volumes(&self) -> Vec<InstanceId> {
-        self.lock().volumes.keys().cloned().collect()
+        self.inner.lock().volumes.keys().cloned().collect()
     }
 
     /// `None` if the volume does not exist.
     pub fn volume_content(&self, volume: &InstanceId) -> Option<VolumeContent> {
-        self.lock().volumes.get(volume).cloned()
+        self.inner.lock().volumes.get(volume).cloned()
     }
 
     /// Creates a volume, as an import does.
     pub fn add_volume(&self, volume: InstanceId, content: VolumeContent) {
-        self.lock().volumes.insert(volume, content);
+        self.inner.lock().volumes.insert(volume, content);
     }
 
     /// As the failure of a disk does.
     pub fn lose_volume(&self, volume: &InstanceId) {
-        self.lock().volumes.remove(volume);
+        self.inner.lock().volumes.remove(volume);
     }
 
     /// Number of starts. More than one is a bug in the agent.
     pub fn starts(&self, task: &TaskId) -> u32 {
-        self.lock().starts.get(task).copied().unwrap_or(0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().starts.get(task).copied().unwrap_or(0)
     }
 
     /// Locks the state after ending all tasks whose scheduled end has passed.
     fn lock_current(&self) -> MutexGuard<'_, Inner> {
         let now = self.now();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.tasks.values_mut().for_each(|task| task.update(now));
         inner
     }
@@ -165,7 +162,7 @@ impl FakeMachine {
     /// Number of starts of all tasks of an app.
     pub fn starts_of_app(&self, app: &str) -> u32 {
         let prefix = format!("{}.instance-", app.trim_start_matches('/').replace('/', "_"));
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner
             .starts
             .iter()
@@ -190,7 +187,7 @@ impl FakeMachine {
     fn start(&self, launch: &TaskLaunch) -> Result<Started, DriverError> {
         let script = Script::of(&launch.process);
         let now = self.now();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(found) = inner.tasks.get(&launch.task) {
             return Ok(found.started());
         }
@@ -237,7 +234,7 @@ impl FakeMachine {
         loop {
             let (changed, due) = {
                 let now = self.now();
-                let mut inner = self.lock();
+                let mut inner = self.inner.lock();
                 inner.check_available()?;
                 let task = inner.tasks.get_mut(task).ok_or(DriverError::Missing)?;
                 task.update(now);
@@ -261,7 +258,7 @@ impl FakeMachine {
             let exit = Exit { signal: Some(signal), ..Exit::default() };
             self.ended(exit, &format!("Command terminated with signal {signal}"))
         };
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.check_available()?;
         let Inner { tasks, stopped, .. } = &mut *inner;
         let Some(task) = tasks.get_mut(task) else { return Ok(()) };
@@ -360,7 +357,7 @@ impl TaskDriver for FakeDriver {
     }
 
     fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
-        async move { self.machine.lock().check_available() }.boxed()
+        async move { self.machine.inner.lock().check_available() }.boxed()
     }
 
     fn start<'a>(
@@ -370,7 +367,7 @@ impl TaskDriver for FakeDriver {
     ) -> BoxFuture<'a, Result<Started, DriverError>> {
         async move {
             let duration = {
-                let inner = self.machine.lock();
+                let inner = self.machine.inner.lock();
                 inner.check_available()?;
                 inner.start_duration
             };
@@ -414,7 +411,7 @@ impl TaskDriver for FakeDriver {
     }
 
     fn measure_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
-        async move { self.machine.lock().volumes.get(instance).cloned().unwrap_or_default() }.boxed()
+        async move { self.machine.inner.lock().volumes.get(instance).cloned().unwrap_or_default() }.boxed()
     }
 
     fn rename_volumes<'a>(
@@ -423,7 +420,7 @@ impl TaskDriver for FakeDriver {
         to: &'a InstanceId,
     ) -> BoxFuture<'a, Result<(), DriverError>> {
         async move {
-            let volumes = &mut self.machine.lock().volumes;
+            let volumes = &mut self.machine.inner.lock().volumes;
             let content = volumes.remove(from).ok_or(DriverError::Missing)?;
             volumes.insert(to.clone(), content);
             Ok(())
@@ -433,7 +430,7 @@ impl TaskDriver for FakeDriver {
 
     fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
         async move {
-            self.machine.lock().volumes.remove(instance);
+            self.machine.inner.lock().volumes.remove(instance);
             Ok(())
         }
         .boxed()

@@ -1,8 +1,8 @@
 //! Kill deadlines of tasks that are being stopped. A repeated stop can only shorten the grace period.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use platformd_core::domain::TaskId;
@@ -22,7 +22,7 @@ pub(crate) enum StopRequest {
 
 impl KillDeadlines {
     pub(crate) fn set(&self, task: &TaskId, deadline: Instant) -> StopRequest {
-        let mut deadlines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deadlines = self.0.lock();
         let request = match deadlines.get(task) {
             None => StopRequest::First,
             Some(current) if *current <= deadline => return StopRequest::Redundant,
@@ -33,11 +33,11 @@ impl KillDeadlines {
     }
 
     pub(crate) fn contains(&self, task: &TaskId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains_key(task)
+        self.0.lock().contains_key(task)
     }
 
     pub(crate) fn remove(&self, task: &TaskId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
+        self.0.lock().remove(task);
     }
 }
 

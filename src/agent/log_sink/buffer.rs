@@ -1,10 +1,11 @@
 //! A size-limited queue of log lines that await delivery.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use platformd_core::domain::Timestamp;
@@ -57,13 +58,9 @@ fn size(line: &LogLine) -> usize {
 }
 
 impl Buffer {
-    fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Discards the oldest lines if there is no room.
     pub(super) fn push(&self, line: LogLine) {
-        let mut lines = self.lines();
+        let mut lines = self.lines.lock();
         lines.bytes += size(&line);
         lines.waiting.push_back(line);
         while lines.bytes > BUFFER_BYTES_MAX && lines.pop().is_some() {
@@ -74,11 +71,11 @@ impl Buffer {
     }
 
     pub(super) fn clear(&self) {
-        *self.lines() = Lines::default();
+        *self.lines.lock() = Lines::default();
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.lines().bytes
+        self.lines.lock().bytes
     }
 
     /// Waits for lines and takes the oldest ones.
@@ -86,7 +83,7 @@ impl Buffer {
         loop {
             let mut taken = (Vec::new(), 0);
             {
-                let mut lines = self.lines();
+                let mut lines = self.lines.lock();
                 while taken.1 < bytes_max
                     && let Some(line) = lines.pop()
                 {

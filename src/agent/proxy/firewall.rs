@@ -16,11 +16,12 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use ipnet::{IpNet, Ipv4Net};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::lookup_host;
 use tokio::process::Command;
@@ -205,7 +206,7 @@ impl Firewall {
     }
 
     fn state(&self) -> MutexGuard<'_, FirewallState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn set_ports(&self, ports: PrivatePorts) {

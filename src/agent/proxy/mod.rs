@@ -21,11 +21,12 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rustix::process::{Signal, kill_process};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -199,14 +200,6 @@ impl ProxyClient {
         &self.projects
     }
 
-    fn table(&self) -> MutexGuard<'_, RouteTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn traffic(&self) -> MutexGuard<'_, TrafficHistory> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Host at which this machine reaches the service ports.
     pub fn host(&self) -> String {
         match self.settings.listen {
@@ -221,7 +214,7 @@ impl ProxyClient {
 
     /// Whether connections to this service port reach an instance.
     pub fn is_served(&self, service_port: u16) -> bool {
-        self.table().is_served(service_port)
+        self.table.lock().is_served(service_port)
     }
 
     /// Why the proxy does not listen on a service port.
@@ -240,7 +233,7 @@ impl ProxyClient {
     /// Changes the table, and reports the result to the agent.
     fn update(&self, change: impl FnOnce(&mut RouteTable)) {
         // Locked until the report is published, so that an older report cannot replace it.
-        let mut table = self.table();
+        let mut table = self.table.lock();
         change(&mut table);
         let mut report = table.report();
         report.busy.extend(self.firewall.busy_tasks());
@@ -349,7 +342,7 @@ impl ProxyClient {
 
     /// A proxy that follows another one keeps the free ports which that one has chosen.
     fn bound_ingress(&self) -> IngressSettings {
-        self.settings.ingress.with_ports_of(self.table().applied_ingress())
+        self.settings.ingress.with_ports_of(self.table.lock().applied_ingress())
     }
 
     /// Starts a proxy, which takes over from a running one, and connects to it.
@@ -397,7 +390,7 @@ impl ProxyClient {
         let mut response_deadline: Option<Instant> = None;
         let mut log_checks = interval(LOG_CHECK_INTERVAL);
         loop {
-            let message = self.table().next_message();
+            let message = self.table.lock().next_message();
             if let Some(message) = message {
                 if !message.ingress.projects.is_empty() {
                     // The proxy's report must mean that the kernel has these routes, too.
@@ -421,7 +414,7 @@ impl ProxyClient {
                         self.update(|table| table.on_applied(report.routes));
                         self.use_stored_routes();
                         self.projects.set_peer_problem(report.peer_problem);
-                        self.traffic().record(report.traffic, Instant::now());
+                        self.traffic.lock().record(report.traffic, Instant::now());
                     }
                     Ok(None) => return io::ErrorKind::UnexpectedEof.into(),
                     Err(error) => return error,
@@ -434,7 +427,7 @@ impl ProxyClient {
     }
 
     fn use_stored_routes(&self) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(routes) = table.take_stored() else { return };
         tracing::info!(
             services = routes.services.len(),
@@ -492,15 +485,15 @@ impl HostProxy for ProxyClient {
     }
 
     fn copy_routes(&self) -> Option<Routes> {
-        self.table().copy()
+        self.table.lock().copy()
     }
 
     fn set_stored_routes(&self, routes: Routes) {
-        self.table().set_stored(routes);
+        self.table.lock().set_stored(routes);
     }
 
     fn remove_endpoints(&self, is_removed: &dyn Fn(&TaskId) -> bool) {
-        self.table().remove_endpoints(is_removed);
+        self.table.lock().remove_endpoints(is_removed);
         self.changed.notify_one();
     }
 
@@ -513,7 +506,7 @@ impl HostProxy for ProxyClient {
     }
 
     fn wait_until_closed<'a>(&'a self, ports: &'a PortRanges) -> BoxFuture<'a, ()> {
-        if self.table().has_service_in(ports) {
+        if self.table.lock().has_service_in(ports) {
             return Self::poll_until_closed(ports).boxed();
         }
         std::future::ready(()).boxed()
@@ -546,7 +539,7 @@ impl HostProxy for ProxyClient {
     }
 
     fn listening_ports(&self) -> PortRanges {
-        self.table().listening_ports()
+        self.table.lock().listening_ports()
     }
 
     fn report(&self) -> watch::Receiver<RoutesApplied> {
@@ -554,28 +547,29 @@ impl HostProxy for ProxyClient {
     }
 
     fn recent_traffic(&self, app: Option<&str>) -> RecentTraffic {
-        let table = self.table();
+        let table = self.table.lock();
         let app_of =
             |port| table.app(port).map(ToString::to_string).filter(|it| app.is_none_or(|app| app == it));
-        self.traffic().recent(&self.id, Instant::now(), app_of)
+        self.traffic.lock().recent(&self.id, Instant::now(), app_of)
     }
 
     fn take_app_requests(&self) -> Vec<(AppId, RequestTotals)> {
-        let table = self.table();
-        self.traffic().take_app_requests(|port| table.app_with_requests(port).cloned())
+        let table = self.table.lock();
+        self.traffic.lock().take_app_requests(|port| table.app_with_requests(port).cloned())
     }
 
     fn take_task_requests(&self, is_watched: &dyn Fn(&AppId) -> bool) -> Vec<(TaskId, ErrorRate)> {
-        let table = self.table();
-        self.traffic()
+        let table = self.table.lock();
+        self.traffic
+            .lock()
             .take_task_requests(Instant::now(), |port| table.app_with_requests(port).is_some_and(is_watched))
     }
 
     fn sample(&self, samples: &mut Samples) {
-        let Traffic { services, durations, .. } = self.traffic().latest().cloned().unwrap_or_default();
+        let Traffic { services, durations, .. } = self.traffic.lock().latest().cloned().unwrap_or_default();
         for service in services {
             let port = service.service_port.to_string();
-            let has_requests = self.table().app_with_requests(service.service_port).is_some();
+            let has_requests = self.table.lock().app_with_requests(service.service_port).is_some();
             let of_requests = RequestResult::ALL.map(RequestResult::as_str);
             for result in if has_requests { of_requests.as_slice() } else { &["connected", "failed"] } {
                 samples.set_count(&metrics::PROXY_REQUESTS, &[&port, result], 0);

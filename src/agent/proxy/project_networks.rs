@@ -4,8 +4,9 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::firewall::Firewall;
@@ -134,7 +135,7 @@ impl ProjectNetworks {
     }
 
     pub(super) fn set_peer_problem(&self, problem: Option<String>) {
-        *self.peer_problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.peer_problem.lock() = problem;
     }
 
     /// What is wrong at the moment, for `platformd status`.
@@ -144,7 +145,7 @@ impl ProjectNetworks {
              'ufw allow in on pd-+', and restart an app of each project"
                 .to_owned()
         });
-        let of_peers = || self.peer_problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let of_peers = || self.peer_problem.lock().clone();
         blocked.or_else(|| self.firewall.project_problem()).or_else(of_peers)
     }
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
@@ -94,25 +94,21 @@ impl ResolverClient {
         Self { file: dir.join(NETWORKS_FILE), state: Mutex::default(), changed: Notify::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, ClientState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call it before the proxy is started. Otherwise the proxy of an earlier run is told to serve no network.
     pub fn enable(&self, catalog: CatalogFeed, ttl: Duration) {
         let stored = std::fs::read(&self.file).and_then(|bytes| checksummed_file::open(&bytes));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.catalog, state.ttl, state.stored) = (Some(catalog), ttl, stored.unwrap_or_default());
         state.networks = state.stored.clone();
     }
 
     pub fn is_enabled(&self) -> bool {
-        self.state().catalog.is_some()
+        self.state.lock().catalog.is_some()
     }
 
     /// The bridges whose containers the resolver serves.
     pub(super) fn networks(&self) -> BTreeSet<ContainerNetwork> {
-        self.state().networks.served.iter().copied().filter(|network| !network.is_loopback()).collect()
+        self.state.lock().networks.served.iter().copied().filter(|network| !network.is_loopback()).collect()
     }
 
     pub fn notify_catalog_changed(&self) {
@@ -123,7 +119,7 @@ impl ResolverClient {
     pub async fn open(&self, network: ContainerNetwork) -> bool {
         let (respond, response) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             match state.status {
                 ResolverStatus::Running if state.networks.served.contains(&network) => return true,
                 ResolverStatus::Unavailable => drop(respond),
@@ -150,7 +146,7 @@ impl ResolverClient {
         loop {
             let (respond, response) = oneshot::channel();
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.closing.retain(|(closing, _)| closing.gateway != network.gateway);
                 state.networks.projects.retain(|_, known| known.gateway != network.gateway);
                 state.networks.projects.insert(project.to_owned(), network);
@@ -173,7 +169,7 @@ impl ResolverClient {
     pub(super) async fn close_project(&self, project: &str) {
         let (respond, response) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let Some(network) = state.networks.projects.remove(project) else { return };
             state.closing.retain(|(closing, _)| *closing != network);
             state.closing.push((network, respond));
@@ -184,19 +180,19 @@ impl ResolverClient {
 
     /// The projects that have a network on this host, and their tasks.
     pub(super) fn projects(&self) -> (BTreeMap<String, ContainerNetwork>, ProjectTasks) {
-        let state = self.state();
+        let state = self.state.lock();
         (state.networks.projects.clone(), state.project_tasks.values().flat_map(Clone::clone).collect())
     }
 
     /// Whether the firewall blocks the network of a project.
     pub(super) fn has_blocked_project(&self) -> bool {
-        let networks = &self.state().networks;
+        let networks = &self.state.lock().networks;
         networks.projects.values().any(|network| networks.blocked.contains(network))
     }
 
     /// Returns whether they have changed.
     pub(super) fn set_project_tasks(&self, agent: &AgentId, tasks: ProjectTasks) -> bool {
-        let is_changed = self.state().project_tasks.insert(agent.clone(), tasks.clone()) != Some(tasks);
+        let is_changed = self.state.lock().project_tasks.insert(agent.clone(), tasks.clone()) != Some(tasks);
         if is_changed {
             self.changed.notify_one();
         }
@@ -205,16 +201,16 @@ impl ResolverClient {
 
     /// Call it before the proxy is started.
     pub(super) fn set_peer_address(&self, address: SocketAddr) {
-        self.state().peer_address = Some(address);
+        self.state.lock().peer_address = Some(address);
     }
 
     /// Whether the latest container that started in `network` could not reach the resolver.
     pub fn is_blocked(&self, network: ContainerNetwork) -> bool {
-        self.state().networks.blocked.contains(&network)
+        self.state.lock().networks.blocked.contains(&network)
     }
 
     pub fn set_blocked(&self, network: ContainerNetwork, is_blocked: bool) {
-        let blocked = &mut self.state().networks.blocked;
+        let blocked = &mut self.state.lock().networks.blocked;
         let is_changed = if is_blocked { blocked.insert(network) } else { blocked.remove(&network) };
         if is_changed {
             self.changed.notify_one();
@@ -224,7 +220,7 @@ impl ResolverClient {
     pub fn warn_once(&self, network: ContainerNetwork, failure: ResolverFailure) {
         let reason = reason(&failure);
         let address = Some(network.gateway).filter(|_| failure != ResolverFailure::NotPermitted);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.warned.len() < WARNINGS_MAX && state.warned.insert((address, failure)) {
             let gateway = network.gateway;
             tracing::warn!(%gateway, reason, "containers cannot resolve names of apps, and keep Docker's name servers");
@@ -233,7 +229,7 @@ impl ResolverClient {
 
     /// Lets containers start without waiting for the resolver.
     pub(super) fn on_unavailable(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.status = ResolverStatus::Unavailable;
         state.waiting.clear();
     }
@@ -251,7 +247,7 @@ impl ResolverClient {
 
     async fn exchange(&self, socket: &Path) -> io::Result<Infallible> {
         let mut resolver = Connection::local(UnixStream::connect(socket).await?);
-        self.state().status = ResolverStatus::Unconfirmed;
+        self.state.lock().status = ResolverStatus::Unconfirmed;
         let mut has_catalog = false;
         loop {
             let update = self.next_update(has_catalog);
@@ -267,7 +263,7 @@ impl ResolverClient {
     }
 
     fn next_update(&self, has_catalog: bool) -> ResolverState {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let mut networks = state.networks.served.clone();
         for (network, _) in &state.waiting {
             // A network may have been created again, with another size.
@@ -297,7 +293,7 @@ impl ResolverClient {
         failures: &BTreeMap<ContainerNetwork, ResolverFailure>,
     ) {
         let before = {
-            let networks = &mut self.state().networks;
+            let networks = &mut self.state.lock().networks;
             let served: BTreeSet<_> = sent.iter().copied().filter(|it| !failures.contains_key(it)).collect();
             networks.blocked.retain(|network| served.contains(network));
             std::mem::replace(&mut networks.served, served)
@@ -309,7 +305,7 @@ impl ResolverClient {
                 tracing::warn!(%gateway, ?failure, "lost the name server of running containers; restart their apps");
             }
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.status = ResolverStatus::Running;
         for (_, respond) in state.closing.extract_if(.., |(network, _)| !sent.contains(network)) {
             let _may_have_timed_out = respond.send(());
@@ -321,7 +317,7 @@ impl ResolverClient {
 
     async fn store(&self) {
         let networks = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.stored == state.networks {
                 return;
             }

@@ -3,7 +3,7 @@
 //! A token is a row of the state, so a master accepts it only while it knows that its copy is current: shortly after
 //! a majority has confirmed it. A master that is cut off, even the leader, would otherwise accept revoked tokens.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -119,8 +119,7 @@ fn is_leader(context: &Context) -> bool {
 }
 
 fn is_confirmed(context: &Context) -> bool {
-    let confirmed_at =
-        context.access.verification.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let confirmed_at = context.access.verification.confirmed_at.lock();
     confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMATION_VALIDITY)
 }
 
@@ -141,8 +140,7 @@ pub(super) async fn confirm(context: &Context) -> Result<(), Rejection> {
     let reason = "This master has no contact with a leader. Use another master, or a password.";
     let late = |_| Rejection::Unverifiable(reason.to_owned());
     let asked_at = timeout(CONFIRMATION_TIMEOUT, asking).await.map_err(late)?;
-    let mut confirmed_at =
-        context.access.verification.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut confirmed_at = context.access.verification.confirmed_at.lock();
     *confirmed_at = (*confirmed_at).max(Some(asked_at));
     Ok(())
 }
@@ -154,8 +152,7 @@ fn record_use(context: &Context, digest: &str, row: &TokenRow, authorization: Op
     if row.last_used_at.is_some_and(|at| now.since(at).max(at.since(now)) < USE_RESOLUTION) {
         return;
     }
-    let mut attempts =
-        context.access.verification.recorded_uses.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut attempts = context.access.verification.recorded_uses.lock();
     if attempts.get(digest).is_some_and(|at| at.elapsed() < USE_RETRY_INTERVAL) {
         return;
     }

@@ -3,13 +3,14 @@
 //! One task per master checks each credential that such requests use, however many requests there are.
 
 use std::io;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::MutexGuard;
 use tokio::time::sleep;
 
 use super::authentication::{check_again, confirm};
@@ -24,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(1);
 
 fn watched(context: &Context) -> MutexGuard<'_, Watched> {
-    context.access.open_requests.0.lock().unwrap_or_else(PoisonError::into_inner)
+    context.access.open_requests.0.lock()
 }
 
 /// Completes when `credential` is no longer valid; never for `None`.

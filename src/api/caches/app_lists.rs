@@ -1,7 +1,9 @@
 //! Caches the latest [`AppList`]s, so that a request encodes only the apps that changed since the previous request.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::app_list::AppList;
 use crate::wire::embeds::EmbedOptions;
@@ -34,7 +36,7 @@ struct CacheEntry {
 
 impl AppLists {
     fn slot(&self, embeds: EmbedOptions) -> Slot {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let existing =
             slots.iter().position(|(slot_embeds, _)| *slot_embeds == embeds).map(|at| slots.remove(at));
         let (_, slot) = existing.unwrap_or_else(|| (embeds, Slot::default()));

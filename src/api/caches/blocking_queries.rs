@@ -4,8 +4,9 @@
 //! topic. A blocking query costs no more than its connection and an entry here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -90,7 +91,7 @@ impl Wakeup {
 
 impl Drop for Wakeup {
     fn drop(&mut self) {
-        let mut topics = self.owner.topics();
+        let mut topics = self.owner.topics.lock();
         // The receiver of this request still counts.
         if topics.senders.get(&self.topic).is_some_and(|sender| sender.receiver_count() <= 1) {
             topics.senders.remove(&self.topic);
@@ -107,13 +108,9 @@ impl BlockingQueries {
         Self { catalog, ..Self::default() }
     }
 
-    fn topics(&self) -> MutexGuard<'_, Topics> {
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Subscribes to changes that happen after this call. Read the state afterwards, so that no change is missed.
     pub(crate) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>, topic: Topic) -> Wakeup {
-        let mut topics = self.topics();
+        let mut topics = self.topics.lock();
         let receiver = match topics.senders.get(&topic) {
             Some(sender) => sender.subscribe(),
             None => {
@@ -150,7 +147,7 @@ impl BlockingQueries {
             changed.extend(catalog.services_changed_since(&seen_catalog).into_iter().map(Topic::Service));
             seen_catalog = catalog;
             seen = current;
-            let mut topics = self.topics();
+            let mut topics = self.topics.lock();
             if is_stopped || topics.senders.is_empty() {
                 topics.is_running = false;
                 return;

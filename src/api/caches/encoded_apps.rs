@@ -1,9 +1,9 @@
 //! Caches encoded apps as long as the state does not change.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::http::etag::ETag;
 use crate::wire::embeds::EmbedOptions;
@@ -37,24 +37,19 @@ struct Cache {
 
 impl EncodedApps {
     pub(crate) fn get(&self, index: u64, app: &AppId, embeds: EmbedOptions) -> Option<EncodedApp> {
-        let cache = self.lock();
+        let cache = self.0.lock();
         let (cached_embeds, encoded) = cache.apps.get(app).filter(|_| cache.index == index)?;
         (*cached_embeds == embeds).then(|| encoded.clone())
     }
 
     pub(crate) fn insert(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         if index > cache.index {
             *cache = Cache { index, apps: HashMap::new() };
         }
         if index == cache.index && cache.apps.len() < APPS_MAX {
             cache.apps.insert(app.clone(), (embeds, encoded));
         }
-    }
-
-    /// Ignores lock poisoning, because a panic cannot leave the cache inconsistent.
-    fn lock(&self) -> MutexGuard<'_, Cache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

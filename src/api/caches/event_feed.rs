@@ -1,10 +1,11 @@
 //! Wakes the readers of event streams on this master, and caches encoded events so that readers can share them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use platformd_base::env;
@@ -39,15 +40,11 @@ pub(crate) struct EncodedEvents {
     pub(crate) text: Bytes,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl EventFeed {
     /// Returns a receiver that is notified of new events.
     pub(crate) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>) -> watch::Receiver<u64> {
         let receiver = self.latest.subscribe();
-        let mut is_running = lock(&self.is_running);
+        let mut is_running = self.is_running.lock();
         if !*is_running {
             *is_running = true;
             env::spawn(Arc::clone(self).run(Arc::clone(store)));
@@ -61,7 +58,7 @@ impl EventFeed {
         let mut applied = store.applied_index();
         loop {
             {
-                let mut is_running = lock(&self.is_running);
+                let mut is_running = self.is_running.lock();
                 *is_running = self.latest.receiver_count() > 0 && applied.has_changed().is_ok();
                 if !*is_running {
                     return;
@@ -84,12 +81,12 @@ impl EventFeed {
     }
 
     pub(crate) fn cached_batch(&self, filter: &str, from: EventId) -> Option<EncodedEvents> {
-        let batches = lock(&self.batches);
+        let batches = self.batches.lock();
         batches.iter().rev().find(|batch| batch.from == from && *batch.filter == *filter).cloned()
     }
 
     pub(crate) fn cache_batch(&self, batch: EncodedEvents) {
-        let mut batches = lock(&self.batches);
+        let mut batches = self.batches.lock();
         if batches.len() == BATCHES_MAX {
             batches.pop_front();
         }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::app_lists::AppLists;
 use super::encoded_apps::EncodedApps;
@@ -29,7 +31,7 @@ pub(crate) struct ScopedView {
 
 impl ScopedViews {
     pub(crate) fn get(&self, scope: &Scope) -> Arc<ScopedView> {
-        let mut views = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut views = self.0.lock();
         if let Some(view) = views.get(scope).and_then(Weak::upgrade) {
             view.was_used.store(true, Ordering::Relaxed);
             return view;

@@ -1,10 +1,11 @@
 //! `/v1/catalog` and `/v1/health`: nodes, services and checks, derived from the instances of apps.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::error::{ConsulError, ConsulResult};
@@ -29,7 +30,7 @@ struct CatalogReader<'a> {
 
 impl CatalogReader<'_> {
     fn at(&self, state: &ClusterState) -> Arc<Catalog> {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         match &*latest {
             Some((index, catalog)) if *index == state.index => Arc::clone(catalog),
             _ => Arc::clone(&latest.insert((state.index, self.shared.at(state).within(self.scope))).1),

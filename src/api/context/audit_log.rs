@@ -4,7 +4,8 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 const FILE_MODE: u32 = 0o600;
 const LINE_START: &[u8] = b"{\"time\":";
@@ -55,13 +56,13 @@ impl AuditLog {
     /// If the file cannot be opened. The old one stays in use.
     pub fn reopen(&self) -> io::Result<()> {
         let file = open_private(&self.path)?;
-        self.file.lock().unwrap_or_else(PoisonError::into_inner).0 = file;
+        self.file.lock().0 = file;
         Ok(())
     }
 
     /// A line that cannot be written goes to the master's log, since the change has happened.
     pub(crate) fn write(&self, line: &str) {
-        let (file, has_failed) = &mut *self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let (file, has_failed) = &mut *self.file.lock();
         // The failed write may have left a part of its line.
         let start = if *has_failed { "\n" } else { "" };
         let written = file.write_all(format!("{start}{line}\n").as_bytes());

@@ -4,9 +4,10 @@
 //! others from being read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::BODY_BYTES_MAX;
@@ -43,11 +44,7 @@ impl Usage {
     }
 }
 
-impl BodyMemory {
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl BodyMemory {}
 
 /// The body was discarded to free memory for other requests.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +92,7 @@ impl BodyBuffer {
     }
 
     fn reserve(&mut self, more: usize) -> Result<(), Evicted> {
-        let mut usage = self.memory.usage();
+        let mut usage = self.memory.usage.lock();
         let usage = &mut *usage;
         let number = *self.number.get_or_insert_with(|| {
             usage.last_number += 1;
@@ -121,7 +118,7 @@ impl BodyBuffer {
     /// The complete body. Its memory counts until the last clone is dropped.
     pub(crate) fn into_bytes(mut self) -> Result<Bytes, Evicted> {
         if let Some(number) = self.number {
-            self.memory.usage().incomplete.remove(&number).ok_or(Evicted)?;
+            self.memory.usage.lock().incomplete.remove(&number).ok_or(Evicted)?;
         }
         self.is_complete = true;
         Ok(Bytes::from_owner(self))
@@ -137,7 +134,7 @@ impl AsRef<[u8]> for BodyBuffer {
 impl Drop for BodyBuffer {
     fn drop(&mut self) {
         let Some(number) = self.number else { return };
-        let mut usage = self.memory.usage();
+        let mut usage = self.memory.usage.lock();
         let incomplete = usage.incomplete.remove(&number).map(|body| body.bytes);
         usage.bytes -= if self.is_complete { self.bytes.capacity() } else { incomplete.unwrap_or(0) };
     }
@@ -172,9 +169,9 @@ mod tests {
         assert_eq!(oldest.extend(&[0; 60 * KIB]), Err(Evicted));
         assert!(second.evicted().now_or_never().is_none());
         assert_eq!(complete.len(), 30 * KIB);
-        assert_eq!(memory.usage().bytes, 90 * KIB);
+        assert_eq!(memory.usage.lock().bytes, 90 * KIB);
         drop((oldest, second, latest, complete));
-        assert_eq!(memory.usage().bytes, 0);
+        assert_eq!(memory.usage.lock().bytes, 0);
     }
 
     #[test]
@@ -185,6 +182,6 @@ mod tests {
         assert!(body(memory, 10 * KIB).unwrap().into_bytes().is_ok());
         drop(complete);
         assert!(body(memory, 20 * KIB).is_ok());
-        assert_eq!(memory.usage().bytes, 0);
+        assert_eq!(memory.usage.lock().bytes, 0);
     }
 }

@@ -4,9 +4,10 @@
 //! the client reads the response. So clients cannot shut others out by keeping connections open.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -70,20 +71,16 @@ impl Connections {
         })
     }
 
-    fn open(&self) -> MutexGuard<'_, OpenConnections> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until there is room for another connection. Closes idle ones if there is none.
     pub(crate) async fn make_room(&self) {
-        while self.open().by_number.len() >= self.max && !self.close_idle() {
+        while self.open.lock().by_number.len() >= self.max && !self.close_idle() {
             self.closed.notified().await;
         }
     }
 
     /// Closes the longest idle connections. Returns whether there were any.
     fn close_idle(&self) -> bool {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let idle =
             open.by_number.iter().filter(|(_, it)| !it.is_busy() && !it.has_stream.load(Ordering::Acquire));
         let mut idle: Vec<(u64, u64)> =
@@ -104,7 +101,7 @@ impl Connections {
     /// Adds a connection, which is removed when the last handle is dropped.
     pub(crate) fn add(self: &Arc<Self>) -> Arc<Connection> {
         let activity = Arc::<Activity>::default();
-        let mut open = self.open();
+        let mut open = self.open.lock();
         open.last_number += 1;
         let number = open.last_number;
         open.by_number.insert(number, Arc::clone(&activity));
@@ -123,7 +120,7 @@ pub(crate) struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.table.open().by_number.remove(&self.number);
+        self.table.open.lock().by_number.remove(&self.number);
         self.table.closed.notify_one();
     }
 }

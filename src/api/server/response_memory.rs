@@ -3,13 +3,14 @@
 //! A client that reads slowly keeps its response in memory. When the limit is reached, such clients are disconnected.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::connections::Connection;
@@ -68,7 +69,7 @@ impl LargeResponses {
 }
 
 fn large_responses() -> MutexGuard<'static, LargeResponses> {
-    LARGE_RESPONSES.lock().unwrap_or_else(PoisonError::into_inner)
+    LARGE_RESPONSES.lock()
 }
 
 /// A response body that counts toward the memory limit until it is dropped.

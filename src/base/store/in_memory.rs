@@ -1,8 +1,9 @@
 //! A store without Raft and disk, for tests. It uses the same `apply` as masters.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Leadership, Master, ProposeError, ReadError, StateStore, View};
@@ -41,7 +42,7 @@ impl InMemoryStore {
     /// Applies commands even if this store is not the leader.
     pub fn record(&self, commands: Vec<Command>) -> Applied {
         let entry = LogEntry { at: Timestamp::from_millis(self.clock.now_millis()), commands };
-        let mut view = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.state.lock();
         let mut state = ClusterState::clone(&view);
         let applied = apply(&mut state, view.index + 1, &entry);
         *view = Arc::new(state);
@@ -53,7 +54,7 @@ impl InMemoryStore {
 
 impl StateStore for InMemoryStore {
     fn snapshot(&self) -> View {
-        Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.state.lock())
     }
 
     fn consistent_snapshot(&self) -> BoxFuture<'_, Result<View, ReadError>> {

@@ -1,7 +1,8 @@
 //! The agents that frameworks were just offered. Only the leader has them, in memory, for the scheduler of apps.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use platformd_core::domain::AgentId;
 
@@ -17,12 +18,8 @@ pub enum OfferHold {
 pub struct OfferedAgents(Mutex<BTreeMap<AgentId, OfferHold>>);
 
 impl OfferedAgents {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AgentId, OfferHold>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn update(&self, changes: Vec<(AgentId, Option<OfferHold>)>) {
-        let mut agents = self.lock();
+        let mut agents = self.0.lock();
         for (agent, hold) in changes {
             match hold {
                 Some(hold) => agents.insert(agent, hold),
@@ -32,11 +29,11 @@ impl OfferedAgents {
     }
 
     pub fn clear(&self) {
-        self.lock().clear();
+        self.0.lock().clear();
     }
 
     /// Those with this hold or a stronger one.
     pub fn at_least(&self, hold: OfferHold) -> BTreeSet<AgentId> {
-        self.lock().iter().filter(|(_, own)| **own >= hold).map(|(agent, _)| agent.clone()).collect()
+        self.0.lock().iter().filter(|(_, own)| **own >= hold).map(|(agent, _)| agent.clone()).collect()
     }
 }

@@ -4,8 +4,9 @@
 //! A new leader gives each session its full TTL again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use platformd_core::state::Session;
@@ -26,18 +27,14 @@ struct Renewals {
 }
 
 impl SessionRenewals {
-    fn lock(&self) -> MutexGuard<'_, Renewals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Restarts the TTL timers of all sessions.
     pub fn start_term(&self) {
-        *self.lock() = Renewals::default();
+        *self.0.lock() = Renewals::default();
     }
 
     /// Restarts the TTL timer of a session. Returns `false` if it is about to end.
     pub fn renew(&self, session: &str) -> bool {
-        let mut renewals = self.lock();
+        let mut renewals = self.0.lock();
         if renewals.ending.contains(session) {
             return false;
         }
@@ -53,7 +50,7 @@ impl SessionRenewals {
     ) -> (Vec<String>, Option<Instant>) {
         let now = Instant::now();
         let (mut expired, mut next) = (Vec::new(), None);
-        let mut renewals = self.lock();
+        let mut renewals = self.0.lock();
         let mut before = std::mem::take(&mut renewals.renewed_at);
         let with_ttl = sessions.filter_map(|session| Some((session, session.ttl?)));
         for (session, ttl) in with_ttl {

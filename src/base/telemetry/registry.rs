@@ -1,7 +1,8 @@
 //! The metrics registry of one master or agent.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{
     Metric as PrometheusMetric, Registry as PrometheusRegistry, Unit as PrometheusUnit,
@@ -72,7 +73,7 @@ impl Registry {
     }
 
     pub fn add_source(&self, source: Source) {
-        self.sources.write().unwrap_or_else(PoisonError::into_inner).push(source);
+        self.sources.write().push(source);
     }
 
     pub fn api(&self) -> ApiMetrics {
@@ -100,7 +101,7 @@ impl Registry {
     ) -> RenderedMetrics {
         let sources = Arc::clone(&self.sources);
         let of_apps: Source = Box::new(move |samples| {
-            sources.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(|source| source(samples));
+            sources.read().iter().for_each(|source| source(samples));
             samples.retain_apps(&is_shown);
         });
         let mut registry = PrometheusRegistry::default();

@@ -90,7 +90,7 @@ impl Samples {
 }
 
 /// Runs all sources at each scrape.
-pub(super) struct SourceCollector(pub(super) std::sync::Arc<std::sync::RwLock<Vec<Source>>>);
+pub(super) struct SourceCollector(pub(super) std::sync::Arc<parking_lot::RwLock<Vec<Source>>>);
 
 impl fmt::Debug for SourceCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -102,7 +102,7 @@ impl Collector for SourceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let mut samples = Samples::default();
         {
-            let sources = self.0.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let sources = self.0.read();
             for source in sources.iter() {
                 source(&mut samples);
             }

@@ -6,8 +6,8 @@
 mod classes;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use regex::{Regex, RegexBuilder};
 
 use self::classes::Classes;
@@ -138,7 +138,7 @@ impl PatternCache {
 }
 
 fn with_cache<T>(work: impl FnOnce(&mut PatternCache) -> T) -> T {
-    work(&mut CACHE.lock().unwrap_or_else(PoisonError::into_inner))
+    work(&mut CACHE.lock())
 }
 
 fn parse_error(message: &str) -> PatternError {

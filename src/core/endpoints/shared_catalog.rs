@@ -1,6 +1,8 @@
 //! The catalog that all readers in a process share. The first reader that sees a new state updates it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::Catalog;
 use crate::protocol::{CatalogChanges, Fence, MasterAddress};
@@ -22,13 +24,9 @@ struct Latest {
 }
 
 impl SharedCatalog {
-    fn lock(&self) -> MutexGuard<'_, Latest> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The catalog of this state, or of a later state if another reader has already requested one.
     pub fn at(&self, state: &ClusterState) -> Arc<Catalog> {
-        let mut latest = self.lock();
+        let mut latest = self.0.lock();
         if latest.state.index < state.index {
             let Latest { state: previous, catalog, offered, .. } = &mut *latest;
             let (catalog, is_braked) = (Arc::make_mut(catalog), state.is_braked_after_restore());
@@ -47,12 +45,12 @@ impl SharedCatalog {
     }
 
     pub fn latest(&self) -> Arc<Catalog> {
-        Arc::clone(&self.lock().catalog)
+        Arc::clone(&self.0.lock().catalog)
     }
 
     /// Sets the masters of the cluster, the leader first. Returns whether they have changed.
     pub fn set_masters(&self, masters: Vec<MasterAddress>) -> bool {
-        let mut latest = self.lock();
+        let mut latest = self.0.lock();
         let is_changed = latest.catalog.masters() != masters;
         if is_changed {
             Arc::make_mut(&mut latest.catalog).set_masters(masters);
@@ -65,14 +63,14 @@ impl SharedCatalog {
         let is_new =
             !self.at(state).copy_of(copy.datacenter().as_str()).is_some_and(|it| Arc::ptr_eq(it, copy));
         if is_new {
-            Arc::make_mut(&mut self.lock().catalog).set_copy(Arc::clone(copy));
+            Arc::make_mut(&mut self.0.lock().catalog).set_copy(Arc::clone(copy));
         }
         is_new
     }
 
     /// Counts a request for the copy of an agent. Returns the number of requests so far.
     pub fn count_request(&self) -> usize {
-        let mut latest = self.lock();
+        let mut latest = self.0.lock();
         latest.requested_copies = latest.requested_copies.saturating_add(1);
         latest.requested_copies
     }
@@ -80,7 +78,7 @@ impl SharedCatalog {
     /// Offers the copy of an agent. While the brake of a restored cluster is on, the newest copy takes the place of the
     /// state's catalog, from the next log entry on. Returns whether this one is the newest.
     pub fn offer(&self, copy: CatalogChanges) -> bool {
-        let mut latest = self.lock();
+        let mut latest = self.0.lock();
         let is_newest = latest.newest_offer.as_ref().is_none_or(|known| !known.is_at_least(&copy.fence));
         if is_newest {
             (latest.newest_offer, latest.offered) = (Some(copy.fence.clone()), Some(copy));
@@ -90,6 +88,6 @@ impl SharedCatalog {
 
     /// Merges changes that the leader has sent to this agent.
     pub fn merge(&self, changes: CatalogChanges) {
-        Arc::make_mut(&mut self.lock().catalog).merge(changes);
+        Arc::make_mut(&mut self.0.lock().catalog).merge(changes);
     }
 }

@@ -1,7 +1,8 @@
 //! Metrics by app: instances by state, restarts, failures by cause, and results of deployments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::domain::Sorting as _;
 use crate::domain::{AppId, TaskState, Timestamp};
@@ -39,7 +40,7 @@ struct Counters {
 
 impl AppMetrics {
     pub fn sample(&self, view: &ClusterState, now: Timestamp, samples: &mut Samples) {
-        let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.0.lock();
         let added = counters.select_apps(view);
         counters.count_events(view);
         for app in counters.apps.iter().map(AppId::as_str).chain([OTHER]) {

@@ -1,8 +1,9 @@
 //! Computes the deprecated metrics about critical agents, which need a simulation.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::controllers::AgentEligibility;
@@ -28,7 +29,7 @@ struct Progress {
 pub(in crate::daemon) fn source(service: Arc<ClusterService>, eligibility: AgentEligibility) -> Source {
     let shared = Arc::new(Mutex::new(Progress::default()));
     Box::new(move |samples| {
-        let mut progress = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = shared.lock();
         if !service.store().leadership().borrow().is_leader {
             progress.latest = None;
             return;
@@ -55,7 +56,7 @@ pub(in crate::daemon) fn source(service: Arc<ClusterService>, eligibility: Agent
         env::spawn(async move {
             let report = service.resilience(view, ineligible_agents).await;
             let took = started.elapsed();
-            let mut progress = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut progress = shared.lock();
             progress.is_running = false;
             progress.pause_until = Some(Instant::now() + took.saturating_mul(PAUSE_FACTOR).max(PAUSE_MIN));
             // Fails only while other simulations run. The earlier result stays until the next attempt.

@@ -1,8 +1,10 @@
 //! Metrics by app from what agents and proxies have measured. Only the leader has them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::apps::{APPS_MAX, OTHER};
 use crate::domain::AppId;
@@ -15,7 +17,7 @@ pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, measurements: Arc<Me
     let others = Mutex::new(OtherApps::default());
     Box::new(move |samples| {
         if store.leadership().borrow().is_leader {
-            let mut others = others.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut others = others.lock();
             sample(&store.snapshot(), measurements.totals(), &mut others, samples);
         }
     })

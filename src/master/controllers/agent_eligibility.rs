@@ -102,7 +102,7 @@ impl LivenessLimits {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use tokio::sync::watch;
 
@@ -118,7 +118,7 @@ mod tests {
 
     impl AgentConnections for TestConnections {
         fn visit(&self, visit: &mut dyn FnMut(&AgentId, ConnectionStatus)) {
-            let last_heard = *self.last_heard.lock().unwrap();
+            let last_heard = *self.last_heard.lock();
             let agents = ["a1", "a2"].map(AgentId::new);
             agents.iter().for_each(|agent| visit(agent, ConnectionStatus::Connected { last_heard }));
         }
@@ -141,15 +141,14 @@ mod tests {
         let mut ineligible = IneligibleAgentsCache::default();
         tokio::time::advance(limits.ineligible_after).await;
         assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "silent");
-        *connections.last_heard.lock().unwrap() = Instant::now();
+        *connections.last_heard.lock() = Instant::now();
         assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "cached");
         tokio::time::advance(CACHE_AGE_MAX).await;
         assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 0, "refreshed");
-        *connections.last_heard.lock().unwrap() =
-            Instant::now().checked_sub(limits.ineligible_after).unwrap();
+        *connections.last_heard.lock() = Instant::now().checked_sub(limits.ineligible_after).unwrap();
         connections.connection_changes.send_modify(|connection_changes| *connection_changes += 1);
         assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "a connection changed");
-        *connections.last_heard.lock().unwrap() = Instant::now();
+        *connections.last_heard.lock() = Instant::now();
         tokio::time::advance(CACHE_AGE_MAX).await;
         assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 0);
         test_cluster.record(vec![Command::DrainAgent { agent: AgentId::new("a1"), deadline: None }]);

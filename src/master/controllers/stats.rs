@@ -1,9 +1,9 @@
 //! Counters and gauges of the leader for the metrics endpoint.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// All are 0 on a master that has never been the leader.
@@ -32,17 +32,17 @@ impl LeaderStats {
 
     /// 0 while this master is not the leader.
     pub fn leading_for(&self) -> Duration {
-        let since = *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.leading_since.lock();
         since.map(|since| since.elapsed()).unwrap_or_default()
     }
 
     pub(super) fn start_term(&self) {
         Self::add(&self.terms, 1);
-        *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.leading_since.lock() = Some(Instant::now());
     }
 
     pub(super) fn end_term(&self) {
-        *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.leading_since.lock() = None;
         Self::set(&self.pending, 0);
         Self::set(&self.deployments_active, 0);
     }

@@ -5,9 +5,10 @@ mod drains;
 mod level;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance};
@@ -40,16 +41,16 @@ struct SimulatedConnections {
 
 impl SimulatedConnections {
     fn set(&self, agent: &str, connection: Connection) {
-        self.by_agent.lock().unwrap().insert(AgentId::new(agent), connection);
+        self.by_agent.lock().insert(AgentId::new(agent), connection);
         self.changes.send_modify(|count| *count += 1);
     }
 
     fn is_connected(&self, agent: &AgentId) -> bool {
-        matches!(self.by_agent.lock().unwrap().get(agent), Some(Connection::Active))
+        matches!(self.by_agent.lock().get(agent), Some(Connection::Active))
     }
 
     fn status(&self, agent: &AgentId) -> ConnectionStatus {
-        match self.by_agent.lock().unwrap().get(agent) {
+        match self.by_agent.lock().get(agent) {
             None => ConnectionStatus::Never,
             Some(Connection::Active) => ConnectionStatus::Connected { last_heard: Instant::now() },
             Some(Connection::Silent(since)) => ConnectionStatus::Connected { last_heard: *since },
@@ -60,7 +61,7 @@ impl SimulatedConnections {
 
 impl AgentConnections for SimulatedConnections {
     fn visit(&self, visit: &mut dyn FnMut(&AgentId, ConnectionStatus)) {
-        let known: Vec<AgentId> = self.by_agent.lock().unwrap().keys().cloned().collect();
+        let known: Vec<AgentId> = self.by_agent.lock().keys().cloned().collect();
         known.iter().for_each(|agent| visit(agent, self.status(agent)));
     }
 
@@ -327,7 +328,7 @@ async fn reports_same_ineligible_agents_as_scheduler_avoids() {
     assert!(!cluster.is_registered("a1"));
     assert_eq!(ineligible_reason(&cluster, "a1"), None);
     cluster.connect("a2");
-    cluster.connections.by_agent.lock().unwrap().remove(&AgentId::new("a2"));
+    cluster.connections.by_agent.lock().remove(&AgentId::new("a2"));
     assert_eq!(ineligible_reason(&cluster, "a2"), Some(IneligibleReason::NotReconnected));
     cluster.stop().await;
 }

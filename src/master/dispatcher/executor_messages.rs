@@ -1,8 +1,8 @@
 //! Messages between frameworks and their executors. They are not stored, and are dropped when a queue is full.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use platformd_core::domain::framework::MESSAGE_BYTES_MAX;
@@ -27,12 +27,8 @@ struct Queue {
 }
 
 impl ExecutorMessages {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn push(&self, executor: TaskId, data: FileContent) {
-        let (mut queue, bytes) = (self.lock(), data.as_bytes().len());
+        let (mut queue, bytes) = (self.queue.lock(), data.as_bytes().len());
         if bytes <= MESSAGE_BYTES_MAX && queue.bytes + bytes <= QUEUE_BYTES_MAX {
             queue.bytes += bytes + OVERHEAD_BYTES;
             queue.messages.push_back((executor, data));
@@ -41,7 +37,7 @@ impl ExecutorMessages {
     }
 
     pub(super) fn take(&self) -> VecDeque<(TaskId, FileContent)> {
-        std::mem::take(&mut *self.lock()).messages
+        std::mem::take(&mut *self.queue.lock()).messages
     }
 
     /// Waits for messages. Nothing is lost if the future is dropped.

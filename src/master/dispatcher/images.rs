@@ -1,7 +1,8 @@
 //! The leader's side of images: which one a task runs, the progress of pulls, and which ones an agent may delete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use platformd_core::domain::image::{IMAGE_NAME_BYTES_MAX, UNUSED_IMAGES_MAX};
 use platformd_core::domain::{
@@ -39,16 +40,12 @@ pub(super) fn unneeded(state: &ClusterState, mut images: Vec<UnusedImage>) -> Ve
 pub struct Pulls(Mutex<BTreeMap<AgentId, Vec<PullProgress>>>);
 
 impl Pulls {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AgentId, Vec<PullProgress>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn list(&self) -> Vec<PullProgress> {
-        self.lock().values().flatten().cloned().collect()
+        self.0.lock().values().flatten().cloned().collect()
     }
 
     pub(super) fn forget(&self, agent: &AgentId) {
-        self.lock().remove(agent);
+        self.0.lock().remove(agent);
     }
 
     /// Returns the apps whose upgrade has waited for half of its deadline, and waits for a pull that has advanced.
@@ -63,7 +60,7 @@ impl Pulls {
             |pull: &PullProgress| state.task(&pull.task).is_some_and(|(_, task)| task.agent == *agent);
         pulls.retain(|pull| pull.image.len() <= IMAGE_NAME_BYTES_MAX && is_own(pull));
         pulls.truncate(PULLS_MAX);
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let before = all.remove(agent).unwrap_or_default();
         let advanced = pulls.iter().filter(|pull| pull.downloaded_bytes > 0 && !before.contains(pull));
         let waiting = advanced.filter_map(|pull| Some(state.task(&pull.task)?.0));

@@ -33,9 +33,10 @@ mod settings;
 mod task_env;
 mod volumes;
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -156,7 +157,7 @@ impl Dispatcher {
 
     /// Starts the background tasks that notify sessions of changes and record what agents report.
     pub fn start(self: &Arc<Self>, shutdown: CancellationToken) -> tokio::task::JoinHandle<()> {
-        let recorder_task = self.recorder_task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let recorder_task = self.recorder_task.lock().take();
         let watcher = Arc::clone(self).watch_changes(shutdown.clone());
         let store = || Arc::clone(&self.store);
         let hosts = (Arc::clone(&self.masters), self.proxies.app_hosts(), Arc::clone(&self.proxies));

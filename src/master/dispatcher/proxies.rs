@@ -3,8 +3,9 @@
 //! Kept in the leader's memory. A new leader waits for the report of every agent that has a proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use platformd_core::domain::{AgentId, TaskId};
@@ -62,10 +63,6 @@ impl Default for Proxies {
 }
 
 impl Proxies {
-    fn lock(&self) -> MutexGuard<'_, Reports> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes with every report.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
@@ -86,7 +83,7 @@ impl Proxies {
         for text in ingress.problems.iter_mut().chain(&mut ingress.group) {
             *text = text.chars().take(REASON_CHARS_MAX).collect();
         }
-        let mut reports = self.lock();
+        let mut reports = self.reports.lock();
         if reports.groups.len() < HostScope::GROUPS_MAX {
             reports.groups.extend(ingress.group.clone());
         }
@@ -105,7 +102,7 @@ impl Proxies {
 
     /// The lowest state index applied by the proxies of reachable agents; [`u64::MAX`] if there is no such proxy.
     pub fn applied_index(&self, view: &ClusterState) -> u64 {
-        let mut reports = self.lock();
+        let mut reports = self.reports.lock();
         reports.update_awaited(&view.agents);
         reports.applied.first().map_or(u64::MAX, |(index, _)| *index)
     }
@@ -113,12 +110,12 @@ impl Proxies {
     /// Whether a proxy has open requests to a task that was removed from its table. Ignores proxies of agents that
     /// were unreachable at the last call of [`Proxies::applied_index`].
     pub fn is_busy(&self, task: &TaskId) -> bool {
-        self.lock().busy.contains_key(task)
+        self.reports.lock().busy.contains_key(task)
     }
 
     /// Reachable agents whose proxies have not yet applied the routing table of state index `index`.
     pub fn agents_behind(&self, view: &ClusterState, index: u64) -> Vec<AgentId> {
-        let mut reports = self.lock();
+        let mut reports = self.reports.lock();
         reports.update_awaited(&view.agents);
         let behind = reports.applied.iter().take_while(|(applied, _)| *applied < index);
         behind.map(|(_, agent)| agent.clone()).collect()
@@ -126,7 +123,7 @@ impl Proxies {
 
     /// The reports of reachable agents that serve host names, or should.
     pub fn ingresses(&self, view: &ClusterState) -> Vec<(AgentId, IngressReport)> {
-        let reports = self.lock();
+        let reports = self.reports.lock();
         let with_ingress = reports.proxies.iter().filter(|(agent, proxy)| {
             proxy.ingress != IngressReport::default()
                 && view.agents.get(*agent).is_some_and(|row| row.has_reachable_proxy())
@@ -136,11 +133,11 @@ impl Proxies {
 
     /// Why the proxies get no passwords from a secret, by its name.
     pub fn password_problems(&self) -> Arc<BTreeMap<String, String>> {
-        Arc::clone(&self.lock().password_problems)
+        Arc::clone(&self.reports.lock().password_problems)
     }
 
     pub(super) fn set_password_problems(&self, problems: Arc<BTreeMap<String, String>>) {
-        self.lock().password_problems = problems;
+        self.reports.lock().password_problems = problems;
     }
 
     /// The host names that the proxies serve for an app.
@@ -156,7 +153,7 @@ impl Proxies {
     /// Which host names the proxies serve besides those of `PLATFORMD_{n}_HOST`. Keeps the groups of `stored`, whose
     /// proxies may not have reported to this leader yet.
     pub fn host_scope(&self, stored: &HostScope) -> HostScope {
-        let reports = self.lock();
+        let reports = self.reports.lock();
         let new = reports.groups.difference(&stored.groups);
         HostScope {
             has_localhost: self.app_hosts() == AppHosts::WithLocalhost,
@@ -166,7 +163,7 @@ impl Proxies {
 
     /// Whether the proxy of any reachable agent answers ACME challenges.
     pub fn can_serve_challenges(&self, view: &ClusterState) -> bool {
-        let mut reports = self.lock();
+        let mut reports = self.reports.lock();
         reports.update_awaited(&view.agents);
         reports.proxies.values().any(|proxy| proxy.is_awaited && proxy.ingress.http.is_some())
     }
@@ -174,7 +171,7 @@ impl Proxies {
     /// Like [`Proxies::agents_behind`], without the proxies that are known to answer no ACME challenges.
     pub fn agents_without_challenge(&self, view: &ClusterState, index: u64) -> Vec<AgentId> {
         let mut behind = self.agents_behind(view, index);
-        let reports = self.lock();
+        let reports = self.reports.lock();
         let may_serve = |proxy: &Proxy| !proxy.has_reported || proxy.ingress.http.is_some();
         behind.retain(|agent| reports.proxies.get(agent).is_none_or(may_serve));
         behind
@@ -182,7 +179,7 @@ impl Proxies {
 
     /// Service ports on which proxies do not listen.
     pub fn closed_ports(&self) -> Vec<(AgentId, ClosedPort)> {
-        let reports = self.lock();
+        let reports = self.reports.lock();
         let ports = reports
             .proxies
             .iter()

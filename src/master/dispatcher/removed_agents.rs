@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Dispatcher, fence};
@@ -24,7 +25,7 @@ impl RevokedKeyCalls {
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.0.lock();
         calls.retain(|_, at| at.elapsed() < SILENCE_MAX);
         calls
     }

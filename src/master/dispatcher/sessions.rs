@@ -1,9 +1,10 @@
 //! The agents that are connected to the leader, with the time of their last message. Kept in memory only.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -73,11 +74,11 @@ impl SharedStatus {
     }
 
     fn get(&self) -> ConnectionStatus {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     fn set(&self, status: ConnectionStatus) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = status;
+        *self.0.lock() = status;
     }
 }
 
@@ -101,12 +102,8 @@ impl Default for ChangedInstances {
 }
 
 impl ChangeSignal {
-    fn lock(&self) -> MutexGuard<'_, ChangedInstances> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn notify(&self, instance: &InstanceId) {
-        let mut changed = self.lock();
+        let mut changed = self.changed.lock();
         match &mut *changed {
             ChangedInstances::All => {}
             ChangedInstances::Some(ids) if ids.len() >= CHANGED_MAX => *changed = ChangedInstances::All,
@@ -123,7 +120,7 @@ impl ChangeSignal {
 
     /// Returns the changes since the last call.
     pub(super) fn take(&self) -> ChangedInstances {
-        std::mem::take(&mut *self.lock())
+        std::mem::take(&mut *self.changed.lock())
     }
 }
 
@@ -145,22 +142,18 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AgentId, SessionEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether no agent has ever connected here.
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.entries.lock().is_empty()
     }
 
     pub fn connection_status(&self, agent: &AgentId) -> ConnectionStatus {
-        self.lock().get(agent).map_or(ConnectionStatus::Never, |entry| entry.status.get())
+        self.entries.lock().get(agent).map_or(ConnectionStatus::Never, |entry| entry.status.get())
     }
 
     /// The latest log index whose tasks may have been sent to an agent. `None` unless its connection is closed.
     pub fn assigned_until(&self, agent: &AgentId) -> Option<u64> {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let entry = entries.get(agent)?;
         let is_closed = matches!(entry.status.get(), ConnectionStatus::Closed { .. });
         is_closed.then(|| entry.assigned_until.load(Ordering::SeqCst))
@@ -168,7 +161,7 @@ impl Sessions {
 
     /// Calls `visit` for every agent that has ever connected here, in the order of their ids.
     pub fn visit(&self, visit: &mut dyn FnMut(&AgentId, ConnectionStatus)) {
-        self.lock().iter().for_each(|(agent, entry)| visit(agent, entry.status.get()));
+        self.entries.lock().iter().for_each(|(agent, entry)| visit(agent, entry.status.get()));
     }
 
     /// Changes whenever a connection is opened or closed.
@@ -178,7 +171,7 @@ impl Sessions {
 
     /// Time of the first registration with this master in `term`. The first call in a term records it.
     pub(super) fn listening_since(&self, term: u64) -> Instant {
-        let mut listening = self.listening.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listening = self.listening.lock();
         match *listening {
             Some((known, since)) if known >= term => since,
             _ => listening.insert((term, Instant::now())).1,
@@ -189,7 +182,7 @@ impl Sessions {
     /// and not as silent since its previous connection.
     pub(super) fn expect_agent(&self, agent: &AgentId) {
         let now = Instant::now();
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let entry = entries.entry(agent.clone()).or_insert_with(|| SessionEntry::new(0));
         let (ConnectionStatus::Connected { last_heard } | ConnectionStatus::Closed { last_heard, .. }) =
             entry.status.get()
@@ -200,7 +193,7 @@ impl Sessions {
     }
 
     pub(super) fn open(&self, agent: &AgentId) -> SessionEntry {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let earlier = entries.remove(agent);
         let generation = earlier.as_ref().map_or(1, |entry| entry.generation + 1);
         let mut entry = SessionEntry::new(generation);
@@ -216,7 +209,7 @@ impl Sessions {
 
     /// `closed_by_agent` means that the agent's side closed the connection. Otherwise the agent counts as silent.
     pub(super) fn close(&self, agent: &AgentId, generation: u64, closed_by_agent: bool) {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let Some(entry) = entries.get(agent).filter(|entry| entry.generation == generation) else {
             return;
         };
@@ -230,7 +223,7 @@ impl Sessions {
 
     /// Drops the message unless the agent is connected.
     pub fn send_to_executor(&self, agent: &AgentId, executor: TaskId, data: FileContent) {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let is_connected =
             |entry: &&SessionEntry| matches!(entry.status.get(), ConnectionStatus::Connected { .. });
         if let Some(entry) = entries.get(agent).filter(is_connected) {
@@ -241,24 +234,24 @@ impl Sessions {
 
     /// Closes the connection of an agent.
     pub(super) fn end(&self, agent: &AgentId) {
-        if let Some(entry) = self.lock().get(agent) {
+        if let Some(entry) = self.entries.lock().get(agent) {
             entry.replaced.notify_one();
         }
     }
 
     /// Makes all agents register again.
     pub(super) fn end_all(&self) {
-        self.lock().values().for_each(|entry| entry.replaced.notify_one());
+        self.entries.lock().values().for_each(|entry| entry.replaced.notify_one());
     }
 
     /// Makes all sessions look at the state.
     pub(super) fn notify_all(&self) {
-        self.lock().values().for_each(|entry| entry.changes.wake.notify_one());
+        self.entries.lock().values().for_each(|entry| entry.changes.wake.notify_one());
     }
 
     /// Notifies the agent's session that the assignment of an instance may have changed.
     pub(super) fn notify(&self, agent: &AgentId, instance: &InstanceId) {
-        if let Some(entry) = self.lock().get(agent) {
+        if let Some(entry) = self.entries.lock().get(agent) {
             entry.changes.notify(instance);
         }
     }

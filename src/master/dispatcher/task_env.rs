@@ -1,7 +1,8 @@
 //! Environment variables of a task, as Marathon sets them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use platformd_core::domain::{Port, RunSpec, Scalar, TaskLaunch};
 use platformd_core::protocol::Assignment;
@@ -56,7 +57,7 @@ impl MasterUrls {
     }
 
     fn joined(&self, index: u64) -> String {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         latest.take_if(|(listed_at, _)| *listed_at != index);
         latest.get_or_insert_with(|| (index, (self.list)().join(","))).1.clone()
     }

@@ -2,10 +2,11 @@
 
 mod routes;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -77,7 +78,7 @@ impl StateStore for StatusRecorder {
         term: Option<u64>,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         let status = self.sessions.get().unwrap().connection_status(&AgentId::new("a1"));
-        self.statuses.lock().unwrap().push(status);
+        self.statuses.lock().push(status);
         self.store.propose(commands, term)
     }
 
@@ -573,7 +574,7 @@ async fn ignores_earlier_silence_of_reconnected_agent() {
     let again = tokio::time::Instant::now();
     let mut second = rig.connect(info("boot", 1), Vec::new()).await;
     welcomed(&mut second).await;
-    let seen = status_recorder.statuses.lock().unwrap().clone();
+    let seen = status_recorder.statuses.lock().clone();
     let since = |status: &ConnectionStatus| match status {
         ConnectionStatus::Closed { since, .. } => *since,
         other => panic!("unexpected {other:?}"),

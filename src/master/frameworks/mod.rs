@@ -17,10 +17,11 @@ mod subscription;
 mod term;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::calls::{CallOrigin, Registration};
@@ -111,12 +112,12 @@ impl Frameworks {
 
     /// Whether this master leads, or did a moment ago and may continue.
     pub fn is_serving(&self) -> bool {
-        self.term.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.term.lock().is_some()
     }
 
     /// Runs `work` on a manager that has followed the latest state.
     fn with_manager<T>(&self, work: impl FnOnce(&mut Manager, Timestamp) -> T) -> Result<T, CallError> {
-        let mut term = self.term.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut term = self.term.lock();
         let term = term.as_mut().ok_or(CallError::NotLeading)?;
         let now = term.now();
         term.manager.follow(self.store.snapshot(), now);

@@ -1,6 +1,6 @@
 //! Runs the manager while this master leads.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -84,7 +84,7 @@ impl Frameworks {
     }
 
     fn set_term(&self, term: Option<Term>) {
-        *self.term.lock().unwrap_or_else(PoisonError::into_inner) = term;
+        *self.term.lock() = term;
         self.offered.clear();
     }
 

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ImageStore, Peer, WriteError, lock};
+use super::{ImageStore, Peer, WriteError};
 use crate::service::status::LackingBlobs;
 use platformd_base::transport::{Connection, Purpose};
 use platformd_core::domain::{Digest, Sorting as _};
@@ -80,7 +80,7 @@ impl ImageStore {
         loop {
             let present: BTreeSet<Digest> = self.files.renew(digests.clone()).await.into_keys().collect();
             {
-                let mut wanted = lock(&self.wanted);
+                let mut wanted = self.wanted.lock();
                 for digest in digests.difference(&present) {
                     match wanted.insert(*digest, None) {
                         Some(Some(reason)) => {
@@ -112,17 +112,17 @@ impl ImageStore {
                 if logged.replace(std::mem::discriminant(&error)) != Some(std::mem::discriminant(&error)) {
                     tracing::warn!(from = peer.master.cluster, %error, "failed to copy a layer of an image");
                 }
-                lock(&self.wanted).values_mut().for_each(|reason| *reason = Some(error.to_string()));
+                self.wanted.lock().values_mut().for_each(|reason| *reason = Some(error.to_string()));
             }
             // A push that still waits asks again.
-            lock(&self.wanted).retain(|_, reason| reason.is_some());
+            self.wanted.lock().retain(|_, reason| reason.is_some());
         }
     }
 
     /// The blobs that this master should have, but lacks: first those for which a push waits.
     async fn missing_blobs(&self) -> Vec<Digest> {
         let wanted =
-            lock(&self.wanted).iter().filter(|(_, failure)| failure.is_none()).map(|(it, _)| *it).collect();
+            self.wanted.lock().iter().filter(|(_, failure)| failure.is_none()).map(|(it, _)| *it).collect();
         let mut missing: Vec<Digest> = wanted;
         missing.extend(self.service.store().snapshot().stored_blobs());
         if !missing.is_empty() {
@@ -189,10 +189,10 @@ impl ImageStore {
                 lacking.push(LackingBlobs { master, blobs: needed.difference(&present).copied().collect() });
             }
         }
-        *lock(&self.lacking) = lacking;
+        *self.lacking.lock() = lacking;
     }
 
     pub(crate) fn clear_survey(&self) {
-        lock(&self.lacking).clear();
+        self.lacking.lock().clear();
     }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::lock;
 use platformd_base::env::{self, Clock as _, SystemClock};
 use platformd_base::transport::GzipDigest;
 use platformd_core::domain::{Digest, format_size};
@@ -64,7 +64,7 @@ impl BlobFiles {
     pub(super) async fn renew(self: &Arc<Self>, digests: BTreeSet<Digest>) -> BTreeMap<Digest, u64> {
         let files = Arc::clone(self);
         env::blocking(move || {
-            let _ages = lock(&files.ages);
+            let _ages = files.ages.lock();
             let renew = |digest| {
                 let file = File::open(files.path(digest)).ok()?;
                 file.set_modified(UNIX_EPOCH + since_epoch()).ok()?;
@@ -79,7 +79,7 @@ impl BlobFiles {
     pub(super) async fn remove_if_older(self: &Arc<Self>, digest: Digest, age: Duration) {
         let files = Arc::clone(self);
         env::blocking(move || {
-            let (_ages, path) = (lock(&files.ages), files.path(digest));
+            let (_ages, path) = (files.ages.lock(), files.path(digest));
             let modified = fs::metadata(&path).and_then(|it| it.modified()).ok();
             let modified = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             if modified.is_some_and(|time| since_epoch().saturating_sub(time) >= age) {

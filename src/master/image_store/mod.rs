@@ -12,9 +12,10 @@ mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::files::BlobFiles;
@@ -94,14 +95,10 @@ impl ImageStore {
 
     /// An entry for each master that has answered the leader's latest query. Empty on other masters.
     pub fn lacking(&self) -> Vec<LackingBlobs> {
-        lock(&self.lacking).clone()
+        self.lacking.lock().clone()
     }
 
     pub(crate) fn pushes(&self) -> watch::Receiver<u64> {
         self.pushes.subscribe()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

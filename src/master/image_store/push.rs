@@ -10,7 +10,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
 use super::copies::Copies;
-use super::{ImageStore, UPLOADS_MAX, Upload, WriteError, lock};
+use super::{ImageStore, UPLOADS_MAX, Upload, WriteError};
 use crate::service::{Caller, ServiceError};
 use platformd_base::env;
 use platformd_core::domain::stored_image::{CONFIG_BYTES_MAX, ImageConfig};
@@ -130,7 +130,7 @@ impl ImageStore {
     pub async fn finish_upload(&self, caller: &Caller, upload: Upload) -> Result<(), PushError> {
         let digest = upload.finish().await?;
         if let Some(scope) = &caller.access.scope {
-            let mut sent = lock(&self.sent);
+            let mut sent = self.sent.lock();
             if sent.len() >= SENT_MAX {
                 sent.clear();
             }
@@ -150,7 +150,7 @@ impl ImageStore {
         let Some(scope) = &caller.access.scope else { return layers.iter().copied().collect() };
         let images = state.stored_images.iter().filter(|(name, _)| StoredImageName::is_covered(name, scope));
         let own: BTreeSet<Digest> = images.flat_map(|(_, image)| &image.layers).map(|it| it.digest).collect();
-        let sent = lock(&self.sent);
+        let sent = self.sent.lock();
         layers.iter().copied().filter(|it| own.contains(it) || sent.contains(&(scope.clone(), *it))).collect()
     }
 

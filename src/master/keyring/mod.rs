@@ -7,8 +7,9 @@ mod cipher;
 mod recovery_key;
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 pub use self::cipher::KEY_BYTES;
@@ -85,7 +86,7 @@ impl Keyring {
 
     /// The earlier keys still open the data key, so that it can be sealed for the new ones.
     pub fn set_keys(&self, keys: Vec<[u8; KEY_BYTES]>) {
-        let mut own = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.keys.write();
         let SealingKeys { current, known } = &mut *own;
         *current = keys.into_iter().map(Key).collect();
         known.retain(|key| !current.contains(key));
@@ -232,7 +233,7 @@ impl Keyring {
     }
 
     fn keys(&self) -> SealingKeys {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.keys.read().clone()
     }
 }
 

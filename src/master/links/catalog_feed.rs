@@ -4,13 +4,13 @@
 //! the cursor sends the whole catalog.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -51,18 +51,14 @@ pub struct FeedResponse {
 pub struct Cursors(Mutex<VecDeque<(u64, Instant, ExportedCatalog)>>);
 
 impl Cursors {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Instant, ExportedCatalog)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn take(&self, cursor: u64) -> Option<ExportedCatalog> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let position = all.iter().position(|(known, ..)| *known == cursor)?;
         all.remove(position).map(|(.., catalog)| catalog)
     }
 
     pub fn add(&self, catalog: ExportedCatalog) -> u64 {
-        let (mut all, cursor) = (self.lock(), env::random_u64());
+        let (mut all, cursor) = (self.0.lock(), env::random_u64());
         all.retain(|(_, added_at, _)| added_at.elapsed() < CURSOR_LIFETIME);
         if all.len() >= CURSORS_MAX {
             all.pop_front();

@@ -9,9 +9,10 @@ mod delegation;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -101,7 +102,7 @@ impl Links {
 
     /// The links of the current state, by name. Starts those that do not run yet, and stops others.
     pub fn all(self: &Arc<Self>, service: &Arc<ClusterService>) -> Vec<Arc<Link>> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let mut old = std::mem::take(&mut *running);
         for (name, row) in service.store().snapshot().datacenters.links().iter() {
             let link = match old.get(name).filter(|link| link.row == *row).cloned() {
@@ -205,7 +206,7 @@ fn client_of(service: &ClusterService, name: &DatacenterName, row: &LinkRow) -> 
 
 impl Link {
     fn set_up(&self, client: &Arc<LinkClient>, url: usize, round_trip: Duration) {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), round_trip));
+        *self.contact.lock() = Some((Instant::now(), round_trip));
         if !matches!(*self.status.borrow(), LinkStatus::Up(_, known) if known == url) {
             tracing::info!(datacenter = %self.name, url = self.row.urls.get(url), "reached datacenter");
             self.status.send_replace(LinkStatus::Up(Arc::clone(client), url));
@@ -221,7 +222,7 @@ impl Link {
 
     /// The time and the round trip of the latest response.
     pub fn contact(&self) -> Option<(Instant, Duration)> {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.contact.lock()
     }
 
     /// Why the link is down.

@@ -11,9 +11,10 @@ mod week;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -47,10 +48,6 @@ pub struct Measurements {
     autoscaling: Mutex<BTreeMap<AppId, AutoscaleStatus>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn report_interval(agents: usize, tasks: usize) -> Duration {
     let seconds = agents.div_ceil(REPORTS_PER_SECOND_MAX).max(tasks.div_ceil(TASKS_PER_SECOND_MAX));
     let seconds = u64::try_from(seconds).unwrap_or_default().next_multiple_of(REPORT_INTERVAL_MIN.as_secs());
@@ -66,31 +63,31 @@ impl Measurements {
     pub fn record(&self, agent: &AgentId, report: MeasurementReport, state: &ClusterState, now: Instant) {
         match report {
             MeasurementReport::Usage { millis, apps } => {
-                lock(&self.series).record_usage(agent, millis, &apps, state, now);
+                self.series.lock().record_usage(agent, millis, &apps, state, now);
             }
             MeasurementReport::Requests { millis, apps } => {
-                lock(&self.series).record_requests(agent, millis, &apps, state, now);
+                self.series.lock().record_requests(agent, millis, &apps, state, now);
             }
             MeasurementReport::Machine(usage) => {
-                lock(&self.machines).extend(usage.is_within_limits().then(|| (agent.clone(), usage)));
+                self.machines.lock().extend(usage.is_within_limits().then(|| (agent.clone(), usage)));
             }
-            MeasurementReport::TaskCpus(tasks) => lock(&self.watched).record_cpus(agent, &tasks, state, now),
+            MeasurementReport::TaskCpus(tasks) => self.watched.lock().record_cpus(agent, &tasks, state, now),
             MeasurementReport::TaskRequests(tasks) => {
-                lock(&self.watched).record_requests(agent, &tasks, state, now);
+                self.watched.lock().record_requests(agent, &tasks, state, now);
             }
         }
     }
 
     /// Forgets what decisions are based on, since agents may have reported to another leader meanwhile.
     pub fn begin_term(&self) {
-        *lock(&self.watched) = WatchedApps::default();
-        lock(&self.autoscaling).clear();
+        *self.watched.lock() = WatchedApps::default();
+        self.autoscaling.lock().clear();
     }
 
     /// Watches the `autoscaled` apps, and those whose upgrade is judged.
     pub fn update_watches(&self, state: &ClusterState, autoscaled: &BTreeSet<AppId>, now: Instant) {
-        let earlier_errors = |app: &AppId| lock(&self.series).errors(app).cloned().unwrap_or_default();
-        let watched = lock(&self.watched).update(state, autoscaled, now, earlier_errors);
+        let earlier_errors = |app: &AppId| self.series.lock().errors(app).cloned().unwrap_or_default();
+        let watched = self.watched.lock().update(state, autoscaled, now, earlier_errors);
         // The interval grows with the cluster at once. It shrinks only once per step, since each change goes to all agents.
         let needed = report_interval(state.agents.len(), state.instances.len());
         self.change_plan(|plan| MeasurementPlan { interval: plan.interval.max(needed), watched });
@@ -98,8 +95,8 @@ impl Measurements {
 
     /// Adds a point to the history of each app, and drops what is outdated. Call it once per [`STEP`].
     pub fn end_step(&self, state: &ClusterState, now: Instant) {
-        lock(&self.series).end_step(state, now);
-        lock(&self.machines).retain(|agent, _| state.agents.contains(agent));
+        self.series.lock().end_step(state, now);
+        self.machines.lock().retain(|agent, _| state.agents.contains(agent));
         let interval = report_interval(state.agents.len(), state.instances.len());
         self.change_plan(|plan| MeasurementPlan { interval, watched: plan.watched.clone() });
     }
@@ -117,33 +114,33 @@ impl Measurements {
 
     /// The points of the last [`HISTORY`], oldest first; without `app` those of the whole cluster.
     pub fn history(&self, app: Option<&AppId>, now: Instant) -> Vec<Point> {
-        lock(&self.series).history(app, now)
+        self.series.lock().history(app, now)
     }
 
     /// Of the points that are younger than `age`.
     pub fn summaries(&self, age: Duration, now: Instant) -> Vec<Summary> {
-        lock(&self.series).summaries(age, now)
+        self.series.lock().summaries(age, now)
     }
 
     /// The latest report of each agent.
     pub fn machines(&self) -> BTreeMap<AgentId, Arc<MachineUsage>> {
-        lock(&self.machines).clone()
+        self.machines.lock().clone()
     }
 
     /// Of each app that was ever measured.
     pub fn totals(&self) -> BTreeMap<AppId, AppTotals> {
-        lock(&self.series).totals()
+        self.series.lock().totals()
     }
 
     /// The apps that have failed requests lately, and the length of that period.
     pub fn recent_errors(&self, now: Instant) -> (Vec<(AppId, ErrorRate)>, Duration) {
         let period = RECENT.max(self.plan.borrow().interval + STEP);
-        (lock(&self.series).recent_errors(period, now), period)
+        (self.series.lock().recent_errors(period, now), period)
     }
 
     /// Of the requests that were reported between these times ago.
     pub fn error_rate(&self, app: &AppId, ages: Range<Duration>, now: Instant) -> ErrorRate {
-        lock(&self.series).errors(app).map(|window| window.sum(ages, now)).unwrap_or_default()
+        self.series.lock().errors(app).map(|window| window.sum(ages, now)).unwrap_or_default()
     }
 
     /// `None` unless the upgrade of the app is being judged.
@@ -153,7 +150,7 @@ impl Measurements {
         state: &ClusterState,
         now: Instant,
     ) -> Option<VersionErrorRates> {
-        lock(&self.watched).version_errors(app, state, now)
+        self.watched.lock().version_errors(app, state, now)
     }
 
     /// Of all upgrades that are being judged.
@@ -162,19 +159,19 @@ impl Measurements {
         state: &ClusterState,
         now: Instant,
     ) -> BTreeMap<AppId, VersionErrorRates> {
-        lock(&self.watched).all_version_errors(state, now)
+        self.watched.lock().all_version_errors(state, now)
     }
 
     /// Of all autoscaled apps.
     pub fn loads(&self, state: &ClusterState, now: Instant) -> Vec<(AppId, Load)> {
-        lock(&self.watched).loads(state, now)
+        self.watched.lock().loads(state, now)
     }
 
     pub fn set_autoscale_statuses(&self, statuses: BTreeMap<AppId, AutoscaleStatus>) {
-        *lock(&self.autoscaling) = statuses;
+        *self.autoscaling.lock() = statuses;
     }
 
     pub fn autoscale_status(&self, app: &AppId) -> Option<AutoscaleStatus> {
-        lock(&self.autoscaling).get(app).copied()
+        self.autoscaling.lock().get(app).copied()
     }
 }

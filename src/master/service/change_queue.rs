@@ -2,9 +2,10 @@
 //! the result of the previous one, and go into the next entry together.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
@@ -132,12 +133,8 @@ impl ChangeQueue {
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<WaitingRequest>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, request: WaitingRequest) -> Result<(), ServiceError> {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         if waiting.len() >= WAITING_MAX {
             return Err(ServiceError::Unavailable(format!("{WAITING_MAX} other changes are waiting")));
         }
@@ -147,7 +144,7 @@ impl ChangeQueue {
 
     /// Plans waiting requests and records them in one log entry.
     async fn record_entry(self: Arc<Self>, _lock: OwnedMutexGuard<()>) {
-        let waiting = std::mem::take(&mut *self.waiting());
+        let waiting = std::mem::take(&mut *self.waiting.lock());
         let (view, now) = (self.store.snapshot(), Timestamp::from_millis(self.clock.now_millis()));
         let (service_ports, keyring) = (self.service_ports, self.keyring.clone());
         let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| it.change.change.is_small(&view));
@@ -181,7 +178,7 @@ impl ChangeQueue {
             let _client_may_have_left = request.outcome.send(outcome);
         }
         next.append(&mut rest);
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         next.append(&mut waiting);
         *waiting = next;
     }
@@ -403,7 +400,7 @@ mod tests {
             commands: Vec<Command>,
             term: Option<u64>,
         ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-            let concurrent_commands = std::mem::take(&mut *self.concurrent_commands.lock().unwrap());
+            let concurrent_commands = std::mem::take(&mut *self.concurrent_commands.lock());
             if !concurrent_commands.is_empty() {
                 assert_eq!(self.inner.record(concurrent_commands).refusals, []);
             }
@@ -441,7 +438,7 @@ mod tests {
         let lock = Arc::clone(&queue.planning_lock).lock_owned().await;
         let count = requests.len();
         let release = async {
-            while queue.waiting().len() < count {
+            while queue.waiting.lock().len() < count {
                 tokio::task::yield_now().await;
             }
             drop(lock);
@@ -513,8 +510,7 @@ mod tests {
         let (queue, store) = queue();
         let (web, db) = (an_app("/web").exact_ports(&[0]), an_app("/db").exact_ports(&[0]));
         let other = an_app("/other").exact_ports(&[10_000]);
-        *store.concurrent_commands.lock().unwrap() =
-            vec![other.put(&store.snapshot(), DeploymentId::new("other"))];
+        *store.concurrent_commands.lock() = vec![other.put(&store.snapshot(), DeploymentId::new("other"))];
         let outcomes = record_together(&queue, vec![create(&web), create(&db)]).await;
         let indexes: Vec<u64> = outcomes.into_iter().map(|outcome| outcome.unwrap().index).collect();
         assert_eq!(indexes, [3, 2]);

@@ -46,7 +46,9 @@ mod volumes;
 mod what_if;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::keyring::Keyring;
 use platformd_base::env::Clock;

@@ -1,7 +1,7 @@
 //! Simulates changes of the cluster on a copy of its state. Records nothing.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -91,7 +91,7 @@ impl ClusterService {
         ineligible_agents: IneligibleAgents,
     ) -> Result<Arc<ResilienceReport>, ServiceError> {
         let excluded: BTreeSet<AgentId> = ineligible_agents.into_keys().collect();
-        let cached = self.resilience_report.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.resilience_report.lock().clone();
         if let Some((agents, report)) = cached
             && report.index == view.index
             && agents == excluded
@@ -106,7 +106,7 @@ impl ClusterService {
         let (excluded, report) = self.simulate(work).await?;
         if report.checked == report.agents {
             let latest = Some((excluded, Arc::clone(&report)));
-            *self.resilience_report.lock().unwrap_or_else(PoisonError::into_inner) = latest;
+            *self.resilience_report.lock() = latest;
         }
         Ok(report)
     }

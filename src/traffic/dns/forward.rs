@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -63,7 +64,7 @@ impl Forwarder {
     }
 
     fn servers(&self) -> Arc<[IpAddr]> {
-        let mut cached = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.servers.lock();
         cached.take_if(|(read_at, _)| read_at.elapsed() > RESOLV_CONF_CACHE_TIME);
         let read = || parse_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
         Arc::clone(&cached.get_or_insert_with(|| (Instant::now(), read().into())).1)

@@ -4,12 +4,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -92,13 +93,9 @@ impl Resolver {
         }
     }
 
-    fn zones(&self) -> MutexGuard<'_, Zones> {
-        self.zones.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A full catalog always replaces the current one, which may be of another cluster.
     pub fn update(&self, changes: Option<CatalogChanges>, ttl: Duration) {
-        let mut zones = self.zones();
+        let mut zones = self.zones.lock();
         zones.ttl = ttl;
         let Some(changes) = changes else { return };
         if changes.full {
@@ -109,7 +106,7 @@ impl Resolver {
 
     /// The arguments of [`Resolver::update`] that make another resolver equal to this one.
     pub fn export(&self) -> (Option<CatalogChanges>, Duration) {
-        let zones = self.zones();
+        let zones = self.zones.lock();
         (zones.catalog.copy_changes_since(None), zones.ttl)
     }
 
@@ -223,7 +220,7 @@ impl Resolver {
                     ProjectName::Other => {}
                 }
             }
-            let zones = self.zones();
+            let zones = self.zones.lock();
             let ttl = u32::try_from(zones.ttl.as_secs()).unwrap_or(u32::MAX);
             let response = respond(&zones.catalog, message, transport, ttl);
             Action::Respond(response.and_then(|response| adapt(&response, client)))

@@ -59,7 +59,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Builder;
@@ -284,11 +284,6 @@ async fn changed(previous_proxy: &mut Option<PreviousProxy>) -> bool {
         Some(previous_proxy) => previous_proxy.changed().await,
         None => pending().await,
     }
-}
-
-/// The data behind these locks is valid after any panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Stores `new` in `value`. Returns whether the value changed.

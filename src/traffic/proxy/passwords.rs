@@ -4,16 +4,16 @@
 //! at its own. A password that was right once needs no turn.
 
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::{Mutex as Turn, Semaphore};
 use tokio::time::timeout;
 
-use super::lock;
 use platformd_base::env;
 use platformd_core::domain::{fingerprint, parse_password_file};
 
@@ -70,7 +70,7 @@ impl Users {
         let user = self.users.iter().find(|user| user.name.as_bytes() == name);
         let remembered = || {
             let user = user?;
-            hmac::verify(&self.key, &password, (*lock(&user.accepted))?.as_ref())
+            hmac::verify(&self.key, &password, (*user.accepted.lock())?.as_ref())
                 .ok()
                 .map(|()| user.name.as_str())
         };
@@ -94,7 +94,7 @@ impl Users {
             };
             let is_right = env::blocking(verify).await;
             let user = user.filter(|_| is_right)?;
-            *lock(&user.accepted) = Some(hmac::sign(&self.key, &password));
+            *user.accepted.lock() = Some(hmac::sign(&self.key, &password));
             Some(user.name.as_str())
         };
         timeout(WAIT_MAX, check).await.map_err(|_| Refusal::Busy)?.ok_or(Refusal::Wrong)

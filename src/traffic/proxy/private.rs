@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use ipnet::{IpNet, Ipv4Net};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::lock;
 use platformd_base::env;
 use platformd_core::protocol::ContainerNetwork;
 
@@ -59,7 +59,7 @@ impl PrivateClients {
     pub fn contains(&self, client: IpAddr, project: Option<&str>) -> bool {
         let client = client.to_canonical();
         let is_known = || {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             if state.networks.iter().any(|network| network.contains(client))
                 || matches!(client, IpAddr::V4(client) if state.bridges.iter().any(|it| it.contains(&client)))
             {
@@ -76,13 +76,13 @@ impl PrivateClients {
         networks: BTreeSet<ContainerNetwork>,
         projects: BTreeMap<ContainerNetwork, String>,
     ) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         (state.networks, state.projects) = (networks, projects);
     }
 
     /// Names that were known before keep their addresses. Others have none until [`PrivateClients::refresh`].
     pub fn set_hosts(&self, hosts: Vec<String>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (mut known, mut lookups) = (std::mem::take(&mut state.hosts), std::mem::take(&mut state.lookups));
         for host in hosts.into_iter().collect::<BTreeSet<_>>() {
             let addresses = if let Ok(address) = host.parse() {
@@ -99,25 +99,27 @@ impl PrivateClients {
     }
 
     pub fn hosts(&self) -> HostAddresses {
-        lock(&self.state).hosts.clone()
+        self.state.lock().hosts.clone()
     }
 
     /// Takes the addresses that the previous proxy has found, so that no host is refused until they are looked up again.
     pub fn inherit(&self, hosts: HostAddresses) {
         let names = hosts.keys().cloned().collect();
-        lock(&self.state).hosts = hosts;
+        self.state.lock().hosts = hosts;
         self.set_hosts(names);
     }
 
     /// Reads the bridges of this host, and starts the lookups that are due. Needed only while a port is private.
     pub fn refresh(self: &Arc<Self>) {
         let now = Instant::now();
-        if lock(&self.state).bridges_read_at.is_none_or(|at| now >= at + BRIDGES_TIME) {
+        if self.state.lock().bridges_read_at.is_none_or(|at| now >= at + BRIDGES_TIME) {
             let bridges = env::bridges::container_bridges().into_iter().map(|(_, network)| network).collect();
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             (state.bridges, state.bridges_read_at) = (bridges, Some(now));
         }
-        let due: Vec<String> = lock(&self.state)
+        let due: Vec<String> = self
+            .state
+            .lock()
             .lookups
             .iter()
             .filter(|(_, at)| **at <= now)
@@ -130,7 +132,7 @@ impl PrivateClients {
         env::spawn(async move {
             let hosts = futures_util::stream::iter(due);
             hosts.for_each_concurrent(CONCURRENT_LOOKUPS_MAX, |host| clients.look_up(host)).await;
-            lock(&clients.state).index();
+            clients.state.lock().index();
             clients.is_resolving.store(false, Ordering::Relaxed);
         });
     }
@@ -138,7 +140,7 @@ impl PrivateClients {
     /// A host keeps its addresses if the lookup fails.
     async fn look_up(&self, host: String) {
         let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host.clone(), 0))).await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(due) = state.lookups.get_mut(&host) else { return };
         let Ok(Ok(found)) = found else {
             *due = Instant::now() + LOOKUP_RETRY;

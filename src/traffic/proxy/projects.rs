@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -81,11 +82,11 @@ impl Projects {
     }
 
     pub fn read(&self) -> RwLockReadGuard<'_, ProjectRoutes> {
-        self.routes.read().unwrap_or_else(PoisonError::into_inner)
+        self.routes.read()
     }
 
     pub fn write(&self) -> RwLockWriteGuard<'_, ProjectRoutes> {
-        self.routes.write().unwrap_or_else(PoisonError::into_inner)
+        self.routes.write()
     }
 
     pub fn has_connections(&self) -> bool {

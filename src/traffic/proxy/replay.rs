@@ -1,14 +1,14 @@
 //! Keeps the beginning of a request's body, so that a call that an instance has refused can be sent again.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 
-use super::lock;
 use super::upload::Upload;
 
 /// A call that has sent more is left to its client to repeat.
@@ -47,7 +47,7 @@ impl Recording {
 
     /// The body from its start. `None` if too much of it has been sent.
     pub fn replay(&self) -> Option<Replay> {
-        let mut recorded = lock(&self.0);
+        let mut recorded = self.0.lock();
         let data = Bytes::copy_from_slice(recorded.kept.as_ref()?);
         (recorded.attempt, recorded.is_read) = (recorded.attempt + 1, false);
         let (attempt, trailers) = (recorded.attempt, recorded.trailers.clone());
@@ -56,13 +56,13 @@ impl Recording {
 
     /// Whether the latest attempt has begun to send the body.
     pub fn is_read(&self) -> bool {
-        lock(&self.0).is_read
+        self.0.lock().is_read
     }
 }
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        lock(&self.0).kept = None;
+        self.0.lock().kept = None;
     }
 }
 
@@ -88,7 +88,7 @@ impl Body for Replay {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
-        let mut recorded = lock(&this.recorded);
+        let mut recorded = this.recorded.lock();
         if recorded.attempt != this.attempt {
             return Poll::Ready(Some(Err("the request was sent again".into())));
         }
@@ -109,14 +109,14 @@ impl Body for Replay {
     }
 
     fn is_end_stream(&self) -> bool {
-        let recorded = lock(&self.recorded);
+        let recorded = self.recorded.lock();
         let has_nothing_left =
             self.data.is_empty() && self.trailers.is_none() && recorded.rest.is_end_stream();
         has_nothing_left && recorded.attempt == self.attempt
     }
 
     fn size_hint(&self) -> SizeHint {
-        let rest = lock(&self.recorded).rest.size_hint().exact();
+        let rest = self.recorded.lock().rest.size_hint().exact();
         rest.map_or_else(SizeHint::new, |rest| {
             SizeHint::with_exact(rest.saturating_add(self.data.len() as u64))
         })

@@ -4,9 +4,10 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::certificates::Certificate;
 use super::path_spellings::may_be_below;
@@ -68,12 +69,12 @@ impl PathRoute {
 
 impl Router {
     pub fn read(&self) -> RwLockReadGuard<'_, Names> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     /// Workers see all changes that are made with one guard, or none.
     pub fn write(&self) -> RwLockWriteGuard<'_, Names> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 
     pub fn server_certificate(&self, name: &str) -> Option<ServerCertificate> {

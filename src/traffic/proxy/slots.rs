@@ -4,12 +4,11 @@
 //! most. So idle or slow clients harm only the app that they have asked for.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-
-use super::lock;
 
 /// Takes the place of the service port until a connection has sent a request for an app.
 const UNROUTED: u16 = 0;
@@ -48,7 +47,7 @@ impl Slots {
     }
 
     fn take_for(self: &Arc<Self>, service_port: u16, evicted: CancellationToken) -> Slot {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.count >= self.limit {
             state.evict(self.limit / UNROUTED_SHARE);
         }
@@ -91,7 +90,7 @@ impl Slot {
         if self.service_port.load(Ordering::Relaxed) == service_port {
             return;
         }
-        let mut state = lock(&self.slots.state);
+        let mut state = self.slots.state.lock();
         if let Some(evicted) = state.remove(self.service_port.swap(service_port, Ordering::Relaxed), self.id)
         {
             state.insert(service_port, self.id, evicted);
@@ -111,6 +110,6 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.slots.state).remove(*self.service_port.get_mut(), self.id);
+        self.slots.state.lock().remove(*self.service_port.get_mut(), self.id);
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::SendFlags;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::listener::PortFrontend;
-use super::lock;
 use super::private::unspecified;
 use super::upstream::{OpenRequest, Upstream};
 use super::workers::Shared;
@@ -57,7 +57,7 @@ struct Flow {
 
 impl Flow {
     fn active_at(&self) -> Instant {
-        self.sent_at.max(*lock(&self.replied_at))
+        self.sent_at.max(*self.replied_at.lock())
     }
 
     fn awaits_reply(&self) -> bool {
@@ -210,7 +210,7 @@ async fn pass_replies(
         let mut datagram = Vec::with_capacity(BUFFER_BYTES);
         match instance.try_recv_buf(&mut datagram) {
             Ok(_) => {
-                *lock(&replied_at) = Instant::now();
+                *replied_at.lock() = Instant::now();
                 let _may_be_lost = port.send(&datagram, client).await;
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -4,17 +4,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper::client::conn::http1::SendRequest;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::grpc::{Channel, Channels};
 use super::instance_stream::InstanceStream;
-use super::lock;
 use super::statistics::Attempts;
 use super::upload::RequestBody;
 use platformd_base::env;
@@ -101,9 +101,9 @@ impl Upstream {
     pub fn drain(&self) {
         self.is_draining.store(true, Ordering::SeqCst);
         for idle in &self.idle {
-            lock(idle).clear();
+            idle.lock().clear();
         }
-        self.channels.get().into_iter().flatten().for_each(|channels| lock(channels).clear());
+        self.channels.get().into_iter().flatten().for_each(|channels| channels.lock().clear());
     }
 
     pub fn is_draining(&self) -> bool {
@@ -113,7 +113,7 @@ impl Upstream {
     /// A connection in HTTP/2 with room for another call.
     pub fn channel(&self, worker: usize) -> Arc<Channel> {
         let pools = self.channels.get_or_init(|| self.idle.iter().map(|_| Mutex::default()).collect());
-        pools.get(worker).map_or_else(|| Channels::default().choose(), |channels| lock(channels).choose())
+        pools.get(worker).map_or_else(|| Channels::default().choose(), |channels| channels.lock().choose())
     }
 
     pub fn is_avoided(&self) -> bool {
@@ -133,7 +133,7 @@ impl Upstream {
 
     /// Takes a connection that is ready for a request.
     pub fn take_idle(&self, worker: usize, now: Instant) -> Option<RequestSender> {
-        let mut idle = lock(self.idle.get(worker)?);
+        let mut idle = self.idle.get(worker)?.lock();
         while let Some(connection) = idle.pop() {
             if now.duration_since(connection.since) > IDLE_TIME_MAX {
                 idle.clear(); // The others have been idle for longer.
@@ -147,7 +147,7 @@ impl Upstream {
     /// Keeps a connection for later requests.
     pub fn put_idle(&self, worker: usize, sender: RequestSender) {
         let Some(idle) = self.idle.get(worker) else { return };
-        let mut idle = lock(idle);
+        let mut idle = idle.lock();
         // Checked under the lock, so that `drain` closes this connection or it is not kept.
         if !self.is_draining.load(Ordering::SeqCst)
             && !sender.is_closed()
@@ -159,9 +159,9 @@ impl Upstream {
 
     pub fn close_expired(&self) {
         for idle in &self.idle {
-            lock(idle).retain(|connection| connection.since.elapsed() <= IDLE_TIME_MAX);
+            idle.lock().retain(|connection| connection.since.elapsed() <= IDLE_TIME_MAX);
         }
-        self.channels.get().into_iter().flatten().for_each(|channels| lock(channels).close_expired());
+        self.channels.get().into_iter().flatten().for_each(|channels| channels.lock().close_expired());
     }
 
     /// UDP cannot try one address after another. IPv4 is preferred, since more instances listen on it.
@@ -187,7 +187,7 @@ impl Upstream {
 
     /// Addresses of the instance's host. If they cannot be resolved again, the previous ones stay in use.
     async fn resolve(&self) -> io::Result<Arc<[SocketAddr]>> {
-        let previous = lock(&self.resolved).clone();
+        let previous = self.resolved.lock().clone();
         if let Some(previous) = &previous
             && previous.at.elapsed() < DNS_CACHE_TIME
         {
@@ -196,7 +196,7 @@ impl Upstream {
         match tokio::net::lookup_host((self.endpoint.host.as_str(), self.endpoint.port)).await {
             Ok(found) => {
                 let addresses: Arc<[SocketAddr]> = found.collect();
-                *lock(&self.resolved) =
+                *self.resolved.lock() =
                     Some(Resolved { addresses: Arc::clone(&addresses), at: Instant::now() });
                 Ok(addresses)
             }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -16,6 +16,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use platformd::agent::AgentView;
 use platformd::agent::driver::fake::FakeMachine;
 use platformd::api::{self, AgentClients, AllowedHosts};
@@ -67,11 +68,11 @@ impl Disk {
     }
 
     fn store(&self) -> MutexGuard<'_, Vec<(Backup, u64)>> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+        self.1.lock()
     }
 
     pub fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn writes(&self, volume: &InstanceId) -> u64 {

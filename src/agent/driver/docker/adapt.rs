@@ -1,9 +1,9 @@
 //! Completes the request for a container with the settings that depend on the engine and on the image.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, ResourcesUlimits, SystemInfo};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::DockerDriver;
@@ -54,7 +54,7 @@ impl From<SystemInfo> for EngineInfo {
 
 impl DockerDriver {
     pub(super) async fn engine_info(&self) -> Result<EngineInfo, CallError> {
-        let cached = || self.info.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = || self.info.0.lock();
         if let Some((_, info)) = cached().clone().filter(|(at, _)| at.elapsed() < INFO_AGE_MAX) {
             return Ok(info);
         }

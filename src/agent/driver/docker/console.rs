@@ -1,13 +1,14 @@
 //! Connects clients to the main process of interactive runs, and stops such a run when it has no client.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{AttachContainerOptionsBuilder, ResizeContainerTTYOptionsBuilder};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ContainerInfo;
@@ -27,7 +28,7 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 static CLIENTS: Mutex<BTreeMap<String, Weak<()>>> = Mutex::new(BTreeMap::new());
 
 fn clients<T>(change: impl FnOnce(&mut BTreeMap<String, Weak<()>>) -> T) -> T {
-    let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut clients = CLIENTS.lock();
     clients.retain(|_, client| client.strong_count() > 0);
     change(&mut clients)
 }

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
@@ -52,7 +51,7 @@ pub(super) struct ImageVolumes {
     records: Mutex<Vec<VolumeRecord>>,
     /// The content of `file`.
     saved: watch::Sender<Vec<VolumeRecord>>,
-    unadopted: std::sync::Mutex<Vec<TaskLaunch>>,
+    unadopted: parking_lot::Mutex<Vec<TaskLaunch>>,
 }
 
 impl ImageVolumes {
@@ -65,23 +64,19 @@ impl ImageVolumes {
             Vec::new()
         });
         let saved = watch::Sender::new(records.clone());
-        Self { engine, file, records: Mutex::new(records), saved, unadopted: std::sync::Mutex::default() }
-    }
-
-    fn unadopted(&self) -> std::sync::MutexGuard<'_, Vec<TaskLaunch>> {
-        self.unadopted.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { engine, file, records: Mutex::new(records), saved, unadopted: parking_lot::Mutex::default() }
     }
 
     /// The records, including the volumes of all adopted tasks.
     pub(super) async fn lock(&self) -> Result<MutexGuard<'_, Vec<VolumeRecord>>, CallError> {
         let mut records = self.records.lock().await;
-        let launches = self.unadopted().clone();
+        let launches = self.unadopted.lock().clone();
         for launch in &launches {
             if let Some(found) = self.find_container(&launch.task).await? {
                 add_records(&mut records, launch, &found);
             }
         }
-        self.unadopted().clear();
+        self.unadopted.lock().clear();
         let _repeated_later = self.save(&records).await;
         Ok(records)
     }
@@ -178,7 +173,7 @@ impl ImageVolumes {
 impl ImageVolumeStore for ImageVolumes {
     fn adopt(&self, launch: &TaskLaunch) {
         if launch.keeps_image_volumes() {
-            self.unadopted().push(launch.clone());
+            self.unadopted.lock().push(launch.clone());
         }
     }
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,6 @@ use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine};
 use super::image_volumes::ImageVolumes;
 use super::pull::{PullRequest, Puller};
-use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
 use crate::driver::DriverError;
 use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, ImageVolumeStore, Logins};
@@ -75,7 +75,7 @@ impl Images {
     }
 
     pub(super) fn on_container_removed(&self) {
-        *lock(&self.listed_at) = None;
+        *self.listed_at.lock() = None;
     }
 
     /// `None` if the engine's directory is not visible, as when the engine runs in a virtual machine.
@@ -101,17 +101,17 @@ impl Images {
 
     async fn find_unused(&self) -> Result<Vec<UnusedImage>, CallError> {
         let Ok(_permit) = self.collection.try_acquire() else { return Ok(Vec::new()) };
-        let is_due = lock(&self.listed_at).is_none_or(|at| at.elapsed() >= LIST_INTERVAL);
+        let is_due = self.listed_at.lock().is_none_or(|at| at.elapsed() >= LIST_INTERVAL);
         let mut ids = if is_due { self.pulled.ids().await } else { Vec::new() };
         {
-            let mut failed_at = lock(&self.failed_at);
+            let mut failed_at = self.failed_at.lock();
             failed_at.retain(|_, at| at.elapsed() < RETRY_INTERVAL);
             ids.retain(|id| !failed_at.contains_key(id));
         }
         if ids.is_empty() || !self.needs_space().await {
             return Ok(Vec::new());
         }
-        *lock(&self.listed_at) = Some(Instant::now());
+        *self.listed_at.lock() = Some(Instant::now());
         let used = self.engine.used_image_ids().await?;
         let mut unused = Vec::new();
         for id in ids {
@@ -262,7 +262,7 @@ impl ImageStore for Images {
     }
 
     fn set_logins(&self, logins: Logins) {
-        *lock(&self.puller.logins) = logins;
+        *self.puller.logins.lock() = logins;
     }
 
     fn set_source(&self, source: ImageSource) {
@@ -325,7 +325,7 @@ impl ImageStore for Images {
                 }
                 if let Err(reason) = self.remove_image(&image).await {
                     tracing::warn!(names = ?image.names, reason, "kept unused image");
-                    lock(&self.failed_at).insert(image.id, Instant::now());
+                    self.failed_at.lock().insert(image.id, Instant::now());
                 }
             }
         }

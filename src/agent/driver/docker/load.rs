@@ -6,18 +6,18 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
 use futures_util::stream;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::engine::{CallError, Engine};
-use super::pull_progress::{Progress, STALL_TIMEOUT, lock};
+use super::pull_progress::{Progress, STALL_TIMEOUT};
 use crate::driver::image_store::ImageSource;
 use crate::driver::secret_archive::STORED_BYTES_MAX;
 use platformd_base::env;
@@ -224,7 +224,7 @@ impl Archive<'_> {
         let mut seen = BTreeSet::new();
         let needed: Vec<&Blob> =
             layers.iter().skip(present).filter(|layer| seen.insert(layer.digest)).collect();
-        lock(self.progress).begin_load(needed.iter().map(|layer| layer.bytes).sum());
+        self.progress.lock().begin_load(needed.iter().map(|layer| layer.bytes).sum());
         let text = self.read_config(config.digest).await?;
         for layer in needed {
             self.copy_layer(&file(layer), layer.digest).await?;
@@ -291,7 +291,7 @@ impl Archive<'_> {
         let (mut left, mut content) = (bytes, Some(Box::new(GzipDigest::default())));
         while left > 0 {
             let data = self.next_chunk(&mut left).await?;
-            lock(self.progress).add_loaded(data.len() as u64);
+            self.progress.lock().add_loaded(data.len() as u64);
             let check = move || (content.and_then(|mut it| it.write_all(&data).ok().map(|()| it)), data);
             let (checked, data) = env::blocking(check).await;
             content = checked;

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bollard::models::{ImageConfig, ImageInspect};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine, unavailable};
 use super::load::Load;
-use super::pull_progress::{self, Progress, lock};
+use super::pull_progress::{self, Progress};
 use super::pulled_images::PulledImages;
 use crate::driver::DriverError;
 use crate::driver::image_store::ImageSource;
@@ -110,15 +111,15 @@ impl Puller {
     }
 
     pub(super) fn login(&self, registry: &str) -> Option<RegistryLogin> {
-        lock(&self.logins).get(&registry.to_ascii_lowercase()).cloned()
+        self.logins.lock().get(&registry.to_ascii_lowercase()).cloned()
     }
 
     pub(super) fn pulls(&self) -> Vec<PullProgress> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|_, pull| pull.strong_count() > 0);
         let describe = |(task, pull): (&TaskId, &Weak<Pull>)| {
             let pull = pull.upgrade()?;
-            let (downloaded_bytes, total_bytes, extracted_bytes) = lock(&pull.progress).bytes();
+            let (downloaded_bytes, total_bytes, extracted_bytes) = pull.progress.lock().bytes();
             let (task, image) = (task.without_container(), pull.image.clone());
             Some(PullProgress { task, image, downloaded_bytes, total_bytes, extracted_bytes })
         };
@@ -230,7 +231,7 @@ impl Puller {
         let mut pull = join(is_cached);
         let needs_current = (request.container.force_pull || request.container.resolves_tag)
             && !is_in_cluster_registry(image);
-        let is_late = lock(&pull.progress).has_begun;
+        let is_late = pull.progress.lock().has_begun;
         if is_late && needs_current && name.digest.is_none() {
             // The tag may have moved since that pull resolved it. If not, the second pull downloads nothing.
             pull.outcome.clone().await?;
@@ -238,7 +239,7 @@ impl Puller {
         }
         if is_cached && !request.container.force_pull {
             let is_slow = timeout(RESOLVE_TIMEOUT, pull.outcome.clone()).await.is_err();
-            if is_slow && !lock(&pull.progress).has_begun {
+            if is_slow && !pull.progress.lock().has_begun {
                 return Err(failed(format!("no response from the registry within {RESOLVE_TIMEOUT:?}")));
             }
         }
@@ -253,7 +254,7 @@ impl Puller {
         files: &CredentialFiles,
         is_cached: bool,
     ) -> Arc<Pull> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|_, pull| pull.strong_count() > 0);
         let is_same = |pull: &Arc<Pull>| {
             pull.image == image && pull.credentials == *credentials && pull.outcome.peek().is_none()
@@ -300,9 +301,9 @@ impl PullContext {
                 Err(error) => Err(error),
             };
             pulled
-                .map_err(|error| pull_error(&image, error, login.helper_error, lock(&progress).has_begun))?;
+                .map_err(|error| pull_error(&image, error, login.helper_error, progress.lock().has_begun))?;
         }
-        let digest = lock(&progress).digest.clone();
+        let digest = progress.lock().digest.clone();
         let Some(name) = ImageName::parse(&image) else { return Ok(digest) };
         let exact = digest.as_deref().map_or_else(|| image.clone(), |digest| name.with_digest(digest));
         let Ok(Some(found)) = self.engine.find_image(&exact).await else { return Ok(None) };

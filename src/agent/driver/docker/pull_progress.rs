@@ -1,11 +1,11 @@
 //! Follows the messages of one pull, and gives up only if it makes no progress.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::models::CreateImageInfo;
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::engine::CallError;
@@ -82,10 +82,6 @@ impl Progress {
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Reads the messages of a pull until it ends. `any_progress_at` is shared by all pulls from the engine.
 pub(super) async fn follow(
     mut messages: PullMessages<'_>,
@@ -97,14 +93,14 @@ pub(super) async fn follow(
         match timeout_at(progress_at + STALL_TIMEOUT, messages.next()).await {
             Ok(None) => return Ok(()),
             Ok(Some(message)) => {
-                if lock(progress).record(message?) {
+                if progress.lock().record(message?) {
                     progress_at = Instant::now();
-                    *lock(any_progress_at) = progress_at;
+                    *any_progress_at.lock() = progress_at;
                 }
             }
             Err(_) => {
-                let others_at = *lock(any_progress_at);
-                if others_at <= progress_at || !lock(progress).is_queued() {
+                let others_at = *any_progress_at.lock();
+                if others_at <= progress_at || !progress.lock().is_queued() {
                     return Err(CallError::NoResponse(format!("no progress for {STALL_TIMEOUT:?}")));
                 }
                 progress_at = others_at;
@@ -143,7 +139,7 @@ mod tests {
     async fn lets_slow_pull_run_for_more_than_an_hour() {
         let progress = Mutex::default();
         follow(download(), &progress, &Mutex::new(Instant::now())).await.unwrap();
-        assert_eq!(lock(&progress).bytes(), (90, 100, 0));
+        assert_eq!(progress.lock().bytes(), (90, 100, 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! Notices an engine that answers pings, but creates or starts no container.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::engine::{CHANGE_TIMEOUT, CallError};
@@ -27,22 +27,18 @@ struct Pending<'a>(&'a Changes);
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.lock().pending -= 1;
+        self.0.0.lock().pending -= 1;
     }
 }
 
 impl Changes {
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for a create or a start. `None` after [`CHANGE_TIMEOUT`].
     pub(super) async fn run<T, E: Into<CallError>>(
         &self,
         call: impl Future<Output = Result<T, E>>,
     ) -> Option<Result<T, CallError>> {
         let _pending = {
-            let mut progress = self.lock();
+            let mut progress = self.0.lock();
             if progress.pending == 0 {
                 progress.waiting_since = Some(Instant::now());
             }
@@ -50,7 +46,7 @@ impl Changes {
             Pending(self)
         };
         let response = timeout(CHANGE_TIMEOUT, call).await.ok();
-        let mut progress = self.lock();
+        let mut progress = self.0.lock();
         progress.has_timed_out = response.is_none();
         if response.is_some() {
             progress.waiting_since = Some(Instant::now());
@@ -59,16 +55,16 @@ impl Changes {
     }
 
     pub(super) fn is_overdue(&self) -> bool {
-        let progress = self.lock();
+        let progress = self.0.lock();
         progress.pending > 0 && progress.waiting_since.is_some_and(|since| since.elapsed() >= STALL_TIME)
     }
 
     pub(super) fn has_timed_out(&self) -> bool {
-        self.lock().has_timed_out
+        self.0.lock().has_timed_out
     }
 
     /// Call it when the engine has shown in another way that it works again.
     pub(super) fn forget_timeout(&self) {
-        self.lock().has_timed_out = false;
+        self.0.lock().has_timed_out = false;
     }
 }

@@ -1,7 +1,7 @@
 //! The requests to an ACME server, and what its errors mean.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::header::{HOST, RETRY_AFTER};
 use hyper::{Request, StatusCode, Uri};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use parking_lot::Mutex;
 
 use super::{AcmeError, AcmeErrorKind};
 use crate::env::{Clock as _, SystemClock};
@@ -37,7 +38,7 @@ impl Http {
     }
 
     fn replace_last(&self, last: Option<(StatusCode, Duration)>) -> Option<(StatusCode, Duration)> {
-        std::mem::replace(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner), last)
+        std::mem::replace(&mut self.last.lock(), last)
     }
 
     async fn send(&self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, String> {

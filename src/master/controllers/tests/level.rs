@@ -1,9 +1,10 @@
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::controllers::level::LevelRaiser;
 use crate::controllers::{Controller as _, LeaderStore, MemberLevels};
@@ -26,11 +27,11 @@ impl Members {
 
 impl MemberLevels for Members {
     fn common_level(&self) -> Option<Level> {
-        *self.common.lock().unwrap()
+        *self.common.lock()
     }
 
     fn keep_state_before(&self, _: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
-        let is_full = *self.is_disk_full.lock().unwrap();
+        let is_full = *self.is_disk_full.lock();
         Box::pin(
             async move { if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(PathBuf::new()) } },
         )
@@ -52,8 +53,8 @@ async fn raises_level_only_when_all_members_have_it_and_the_state_is_kept() {
         (Some(Level::LATEST), true, Level::INITIAL),
         (Some(Level::LATEST), false, Level::LATEST),
     ] {
-        *members.common.lock().unwrap() = common;
-        *members.is_disk_full.lock().unwrap() = is_disk_full;
+        *members.common.lock() = common;
+        *members.is_disk_full.lock() = is_disk_full;
         raiser.reconcile().await.unwrap();
         assert_eq!(store.snapshot().level(), expected, "{common:?}, {is_disk_full}");
         tokio::time::advance(Duration::from_secs(60)).await;
