@@ -1,46 +1,44 @@
-//! The few parts of the ustar format that the driver needs to copy files into and out of containers.
+//! The small archives with which the driver copies files into and out of containers.
 
-use std::iter;
+use std::io::{self, Read as _};
+use std::path::PathBuf;
 
-const BLOCK_BYTES: usize = 512;
-/// Longest path in a header.
-pub(super) const PATH_BYTES_MAX: usize = 100;
+use tar::{Archive, Builder, EntryType, Header};
 
-/// An entry for a symbolic link.
-pub(super) fn link(path: &str, target: &str) -> Vec<u8> {
-    header(path, "2", target)
+/// Symbolic links, each given by its path and its target.
+pub(super) fn of_links(links: &[(&str, String)]) -> io::Result<Vec<u8>> {
+    let mut archive = Builder::new(Vec::new());
+    for (path, target) in links {
+        archive.append_link(&mut header(EntryType::Symlink), path, target)?;
+    }
+    archive.into_inner()
 }
 
-/// An entry for an empty file.
-pub(super) fn empty_file(path: &str) -> Vec<u8> {
-    header(path, "0", "")
+pub(super) fn of_empty_files(paths: &[PathBuf]) -> io::Result<Vec<u8>> {
+    let mut archive = Builder::new(Vec::new());
+    for path in paths {
+        archive.append_data(&mut header(EntryType::Regular), path, io::empty())?;
+    }
+    archive.into_inner()
 }
 
-/// Completes an archive.
-pub(super) fn finish(mut entries: Vec<u8>) -> Vec<u8> {
-    entries.extend([0; 2 * BLOCK_BYTES]);
-    entries
+/// The content of the first file, as far as `archive` has it.
+pub(super) fn first_text(archive: &[u8]) -> io::Result<String> {
+    let mut content = Vec::new();
+    if let Some(entry) = Archive::new(archive).entries()?.next() {
+        entry?.read_to_end(&mut content)?;
+    }
+    Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
-/// The content of an archive with one text file.
-pub(super) fn text(archive: &[u8]) -> String {
-    // Extended headers before the file, and the padding after it, end up in lines of their own.
-    String::from_utf8_lossy(archive.get(BLOCK_BYTES..).unwrap_or_default()).replace('\0', "\n")
-}
-
-fn header(path: &str, kind: &str, target: &str) -> Vec<u8> {
-    let header = |checksum: &str| {
-        let owner = [("0000777", 8), ("0000000", 8), ("0000000", 8)];
-        let size_and_time = [("00000000000", 12), ("00000000000", 12)];
-        let rest = [(checksum, 8), (kind, 1), (target, PATH_BYTES_MAX), ("ustar", 6), ("00", 2)];
-        let fields = iter::once((path, PATH_BYTES_MAX)).chain(owner).chain(size_and_time).chain(rest);
-        let mut header: Vec<u8> =
-            fields.flat_map(|(text, width)| text.bytes().chain(iter::repeat(0)).take(width)).collect();
-        header.resize(BLOCK_BYTES, 0);
-        header
-    };
-    let sum: u32 = header("        ").into_iter().map(u32::from).sum();
-    header(&format!("{sum:06o}\0 "))
+fn header(kind: EntryType) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_mode(0o777);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(0);
+    header
 }
 
 #[cfg(test)]
@@ -51,10 +49,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_the_start_of_a_file_that_was_cut_off() {
+        let (mut archive, mut header) = (Builder::new(Vec::new()), header(EntryType::Regular));
+        header.set_size(8);
+        archive.append_data(&mut header, "passwd", &b"one\ntwo\n"[..]).unwrap();
+        let archive = archive.into_inner().unwrap();
+        assert_eq!(first_text(&archive).unwrap(), "one\ntwo\n");
+        assert_eq!(first_text(&archive[..516]).unwrap(), "one\n");
+    }
+
+    #[test]
     fn tar_reads_links() {
         let mut tar =
             Command::new("tar").arg("-tv").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let archive = finish(link("etc/app.conf", "/mnt/mesos/files/0"));
+        let archive = of_links(&[("etc/app.conf", "/mnt/mesos/files/0".to_owned())]).unwrap();
         tar.stdin.take().unwrap().write_all(&archive).unwrap();
         let output = tar.wait_with_output().unwrap();
         let listed = String::from_utf8(output.stdout).unwrap();

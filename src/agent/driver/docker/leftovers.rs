@@ -3,7 +3,7 @@
 //! The engine deletes a directory when it copies a file of the same name into a container. That container is never started,
 //! so its image needs no program.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType};
 use bollard::query_parameters::{ListImagesOptions, UploadToContainerOptionsBuilder};
@@ -17,10 +17,10 @@ const MOUNT_POINT: &str = "/platformd-leftovers";
 impl DockerDriver {
     /// Replaces each entry of `dir` with an empty file.
     pub(super) async fn replace_entries(&self, dir: &Path) -> Result<(), CallError> {
-        let entries = std::fs::read_dir(dir).map_err(|error| CallError::Refused(error.to_string()))?;
-        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let names = names.filter(|name| name.len() <= archive::PATH_BYTES_MAX);
-        let files = archive::finish(names.flat_map(|name| archive::empty_file(&name)).collect());
+        let refused = |error: std::io::Error| CallError::Refused(error.to_string());
+        let entries = std::fs::read_dir(dir).map_err(refused)?;
+        let names: Vec<PathBuf> = entries.flatten().map(|entry| entry.file_name().into()).collect();
+        let files = archive::of_empty_files(&names).map_err(refused)?;
 
         let source = dir.display().to_string();
         let name = format!("pd-leftovers-{:x}", fingerprint(source.as_bytes()));

@@ -236,7 +236,8 @@ impl Archive<'_> {
             let bytes = content.len() as u64;
             self.send([header(name, bytes)?, content, padding(bytes)].concat()).await?;
         }
-        self.send(super::archive::finish(Vec::new())).await
+        // An empty archive is only the mark of its end.
+        self.send(tar::Builder::new(Vec::new()).into_inner()?).await
     }
 
     async fn send(&mut self, data: Vec<u8>) -> Result<(), LoadError> {

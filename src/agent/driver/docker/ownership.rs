@@ -79,7 +79,7 @@ impl DockerDriver {
             {
                 bytes.extend(part?);
             }
-            Ok::<_, CallError>(archive::text(&bytes))
+            archive::first_text(&bytes).map_err(|error| CallError::Refused(error.to_string()))
         };
         match within(CHANGE_TIMEOUT, read).await {
             // The start fails with the engine's own message about the unknown user.

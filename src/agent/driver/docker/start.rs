@@ -38,13 +38,11 @@ impl DockerDriver {
 
 async fn link_files_and_start(engine: &Engine, id: &str, launch: &TaskLaunch) -> Result<(), CallError> {
     let files = key_files(&launch.agent_volumes).filter(|(_, path)| path.starts_with('/'));
-    let links: Vec<u8> = files
-        .flat_map(|(at, path)| {
-            archive::link(path.trim_start_matches('/'), &format!("{KEY_FILES_INSIDE}/{at}"))
-        })
-        .collect();
+    let links: Vec<(&str, String)> =
+        files.map(|(at, path)| (path.trim_start_matches('/'), format!("{KEY_FILES_INSIDE}/{at}"))).collect();
     if !links.is_empty() {
-        engine.unpack(id, archive::finish(links)).await.map_err(|error| match error {
+        let archive = archive::of_links(&links).map_err(|error| CallError::Refused(error.to_string()))?;
+        engine.unpack(id, archive).await.map_err(|error| match error {
             CallError::Refused(reason) => CallError::Refused(format!(
                 "cannot create the files of keys: {reason}; use a relative containerPath, which is in $MESOS_SANDBOX"
             )),
