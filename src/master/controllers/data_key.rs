@@ -45,15 +45,27 @@ impl DataKeySealer {
             }
             return Ok(());
         }
-        self.encrypt_links_and_settings(&view).await?;
-        self.encrypt_values(&view).await
+        let commands = self.encrypt_clear_values(&view);
+        let values = commands.len();
+        if values > 0 {
+            self.store.propose(commands).await?;
+            tracing::warn!(
+                values,
+                "secrets, logins and tokens of links encrypted; earlier log entries and backups have them in the clear"
+            );
+        }
+        Ok(())
     }
 
-    async fn encrypt_links_and_settings(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+    /// Tokens of links, settings and secrets. The controller of certificates encrypts their keys, since it also replaces them.
+    fn encrypt_clear_values(&mut self, state: &ClusterState) -> Vec<Command> {
+        if state.data_key().is_none() {
+            return Vec::new();
+        }
+        let revisions = self.clear_revisions(state);
         let encrypt = |name: String, stored: Option<&Sealed>| {
-            let expected = stored.filter(|it| it.is_clear() && state.data_key().is_some())?.clone();
-            let opened = self.keyring.open(state, &name, &expected).ok()?;
-            Some((expected, self.keyring.seal(state, &name, &opened).ok().filter(|it| !it.is_clear())?))
+            let clear = stored.filter(|stored| stored.is_clear())?;
+            Some((clear.clone(), self.keyring.encrypt_stored(state, &name, clear).ok()?))
         };
         let links = state.datacenters.links().iter().filter_map(|(name, link)| {
             let (expected, token) = encrypt(LinkRow::token_name(name), link.token.as_ref())?;
@@ -69,20 +81,14 @@ impl DataKeySealer {
                 change: SettingChange::Encrypt { expected, secret },
             })
         });
-        let commands: Vec<Command> = links.chain(settings).collect();
-        if !commands.is_empty() {
-            self.store.propose(commands).await?;
-            tracing::warn!(
-                "logins and tokens of links encrypted; earlier log entries and backups have them in the clear"
-            );
-        }
-        Ok(())
+        let secrets = revisions.into_iter().filter_map(|(name, revision)| {
+            let (_, value) = encrypt(Keyring::secret_name(&name), state.secret_value(&name, revision))?;
+            Some(Command::ChangeSecret { name, change: SecretChange::Encrypt { revision, value } })
+        });
+        links.chain(settings).chain(secrets).collect()
     }
 
-    async fn encrypt_values(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
-        if state.data_key().is_none() {
-            return Ok(());
-        }
+    fn clear_revisions(&mut self, state: &ClusterState) -> Vec<(String, u64)> {
         let changed = state.secret_values.keys_changed_since(&self.encrypted);
         let is_clear = |(name, revision): &(String, u64)| {
             state.secret_value(name, *revision).is_some_and(Sealed::is_clear)
@@ -91,24 +97,8 @@ impl DataKeySealer {
             changed.into_iter().filter(is_clear).take(VALUES_PER_PASS_MAX).collect();
         if clear.is_empty() {
             self.encrypted = state.secret_values.clone();
-            return Ok(());
         }
-        let encrypt = |(name, revision): (String, u64)| {
-            let value = self.keyring.open_secret(state, &name, state.secret_value(&name, revision)?).ok()?;
-            let value =
-                self.keyring.seal_secret(state, &name, &value).ok().filter(|value| !value.is_clear())?;
-            Some(Command::ChangeSecret { name, change: SecretChange::Encrypt { revision, value } })
-        };
-        let commands: Vec<Command> = clear.into_iter().filter_map(encrypt).collect();
-        let values = commands.len();
-        if values > 0 {
-            self.store.propose(commands).await?;
-            tracing::warn!(
-                values,
-                "secrets encrypted; earlier log entries and backups have them in the clear"
-            );
-        }
-        Ok(())
+        clear
     }
 }
 

@@ -136,13 +136,29 @@ impl Keyring {
         }
     }
 
+    /// Encrypts a value that was stored before the cluster had a secret. Unlike [`Self::seal`], it never leaves it in the clear.
+    pub fn encrypt_stored(
+        &self,
+        state: &ClusterState,
+        name: &str,
+        stored: &Sealed,
+    ) -> Result<Sealed, KeyringError> {
+        self.data_key(state)?;
+        self.seal(state, name, &self.open(state, name, stored)?)
+    }
+
+    /// The name under which the values of a secret are sealed.
+    pub fn secret_name(secret: &str) -> String {
+        format!("{SECRET_PREFIX}{secret}")
+    }
+
     pub fn seal_secret(
         &self,
         state: &ClusterState,
         name: &str,
         value: &Plaintext,
     ) -> Result<Sealed, KeyringError> {
-        self.seal(state, &format!("{SECRET_PREFIX}{name}"), value)
+        self.seal(state, &Self::secret_name(name), value)
     }
 
     pub fn open_secret(
@@ -151,7 +167,7 @@ impl Keyring {
         name: &str,
         sealed: &Sealed,
     ) -> Result<Plaintext, KeyringError> {
-        self.open(state, &format!("{SECRET_PREFIX}{name}"), sealed)
+        self.open(state, &Self::secret_name(name), sealed)
     }
 
     /// The data key that the leader should record. `None` if the stored one needs no change.

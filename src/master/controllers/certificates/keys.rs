@@ -12,7 +12,7 @@ use platformd_core::planner::certificates::Step;
 use platformd_core::state::certificates::{
     AcmeAccount, CertificateChange, Certificates, IssuedCertificate, StoredCertificate,
 };
-use platformd_core::state::{AuthorityRow, ClusterState, Sealed};
+use platformd_core::state::{AuthorityRow, ClusterState};
 
 /// Proxies can serve a certificate for at least a third of this time without masters.
 const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
@@ -31,15 +31,6 @@ pub(super) fn seal(
     Ok(Arc::new(StoredCertificate { chain: pem.chain.clone(), key, not_before, not_after, stored_at: now }))
 }
 
-fn encrypt(
-    keyring: &Keyring,
-    state: &ClusterState,
-    name: &str,
-    value: &Sealed,
-) -> Result<Sealed, KeyringError> {
-    keyring.seal(state, name, &keyring.open(state, name, value)?)
-}
-
 /// Encrypts the keys that belong to no single host name, once the cluster has a secret.
 pub(super) fn encrypt_shared(
     keyring: &Keyring,
@@ -50,21 +41,21 @@ pub(super) fn encrypt_shared(
         return Ok(changes);
     }
     if let Some(row) = stored.authority.as_ref().filter(|row| row.key.is_clear()) {
-        let key = encrypt(keyring, state, Certificates::AUTHORITY_NAME, &row.key)?;
+        let key = keyring.encrypt_stored(state, Certificates::AUTHORITY_NAME, &row.key)?;
         changes.push(CertificateChange::SetAuthority(Arc::new(AuthorityRow {
             key,
             ..AuthorityRow::clone(row)
         })));
     }
     if let Some(row) = stored.account.as_ref().filter(|row| row.credentials.is_clear()) {
-        let credentials = encrypt(keyring, state, Certificates::ACCOUNT_NAME, &row.credentials)?;
+        let credentials = keyring.encrypt_stored(state, Certificates::ACCOUNT_NAME, &row.credentials)?;
         let account = AcmeAccount { credentials, ..AcmeAccount::clone(row) };
         changes.push(CertificateChange::SetAccount(Some(Arc::new(account))));
     }
     for (name, row) in
         stored.own.iter().filter(|(_, row)| row.certificate.key.is_clear()).take(OWN_PER_PASS_MAX)
     {
-        let key = encrypt(keyring, state, Certificates::KEY_NAME, &row.certificate.key)?;
+        let key = keyring.encrypt_stored(state, Certificates::KEY_NAME, &row.certificate.key)?;
         changes.push(CertificateChange::EncryptOwn {
             name: name.clone(),
             chain: row.certificate.chain.clone(),
@@ -107,7 +98,7 @@ pub(super) fn carry_out(
             }
             (Step::Encrypt, Some(row)) => {
                 let mut row = IssuedCertificate::clone(row);
-                let key = encrypt(keyring, state, Certificates::KEY_NAME, &row.certificate.key)?;
+                let key = keyring.encrypt_stored(state, Certificates::KEY_NAME, &row.certificate.key)?;
                 Arc::make_mut(&mut row.certificate).key = key;
                 Some(row)
             }
