@@ -228,6 +228,17 @@ problem_codes! {
 }
 
 impl ProblemCode {
+    /// Whether an app lacks instances, and will not get them by waiting.
+    pub fn is_urgent_for_app(self) -> bool {
+        matches!(self, Self::AppFailing | Self::AppUnhealthy | Self::AppPending)
+    }
+
+    /// Whether an app does not have the instances of its definition. These problems turn into each other.
+    pub fn is_about_instances(self) -> bool {
+        self.is_urgent_for_app()
+            || matches!(self, Self::UpgradePaused | Self::AppUnreachable | Self::AppStarting)
+    }
+
     /// Whether it passes by itself, or follows from the problem of an agent. Nobody needs to be alerted.
     pub fn is_transient(self) -> bool {
         matches!(self, Self::AppUnreachable | Self::AppStarting | Self::AppRecovering)

@@ -45,7 +45,7 @@ impl Track {
 }
 
 fn key_of(problem: &Problem) -> ProblemKey {
-    let code = if problem.code < ProblemCode::AppRecovering { APP_HEALTH } else { problem.code.as_str() };
+    let code = if problem.code.is_about_instances() { APP_HEALTH } else { problem.code.as_str() };
     ProblemKey { subject: problem.subject.iter().map(ToString::to_string).collect(), code: code.to_owned() }
 }
 

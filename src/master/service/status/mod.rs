@@ -133,7 +133,7 @@ fn status(
     apps.order_by_key(|app| app.problem);
     status.problems_left_out = left_out.len();
     for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
-        status.problems_left_out += usize::from(code <= ProblemCode::AppPending);
+        status.problems_left_out += usize::from(code.is_urgent_for_app());
         left_out.push(code);
     }
     status.problems.extend(apps.iter().take(explained_max).filter_map(|app| {
