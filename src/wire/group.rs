@@ -8,6 +8,7 @@ use super::app::{parse_version, read_app, read_dependencies};
 use super::decode::AppError;
 use super::limits::LISTED_MAX;
 use super::reader::{Fields, Problems};
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Timestamp, Violation};
 
 /// Maximum depth of nested groups. The JSON parser accepts at most 128 levels in total.
@@ -25,7 +26,7 @@ pub struct GroupUpdate {
     /// Absolute path.
     pub group: String,
     pub change: GroupUpdateKind,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -52,7 +53,7 @@ pub fn decode_group(body: &Value, base: &str) -> Result<GroupUpdate, AppError> {
 ///
 /// # Errors
 /// If the field is missing or no boolean.
-pub fn decode_group_patch(body: &Value) -> Result<(bool, Vec<String>), AppError> {
+pub fn decode_group_patch(body: &Value) -> Result<(bool, Vec<Warning>), AppError> {
     let problems = Problems::default();
     let enforce = Fields::open(body, "", &problems).and_then(|mut fields| {
         let enforce = fields.flag("enforceRole");

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::decode::AppError;
 use super::limits::{self, Size};
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::Violation;
 
 /// Maximum number of problems of each kind that are reported for a document. A body may have millions.
@@ -57,7 +58,7 @@ struct Lists {
     limits: Vec<Violation>,
     json: Vec<Violation>,
     semantic: Vec<Violation>,
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
     /// Paths of the fields that [`Fields::ignore_if_invalid`] has ignored.
     ignored: BTreeSet<String>,
     #[cfg(test)]
@@ -116,7 +117,7 @@ impl Problems {
         let best = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
         self.warn("unknown field", &format!("{path}/{name}"));
         if let (Some((_, known)), Some(warning)) = (best, self.0.borrow_mut().warnings.last_mut()) {
-            warning.push_str(&format!("; did you mean '{known}'?"));
+            warning.message.push_str(&format!("; did you mean '{known}'?"));
         }
     }
 
@@ -125,7 +126,7 @@ impl Problems {
         let warnings = &mut self.0.borrow_mut().warnings;
         if warnings.len() < WARNINGS_MAX {
             let path: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
-            warnings.push(format!("{what} '{path}'"));
+            warnings.push(Warning { message: format!("{what} '{path}'"), path });
         }
     }
 
@@ -149,7 +150,8 @@ impl Problems {
                 None => readable_message(error).to_owned(),
             };
             let reason: String = reason.chars().take(WARNING_REASON_CHARS_MAX).collect();
-            lists.warnings.push(format!("invalid field '{shown}' is ignored: {reason}"));
+            let message = format!("invalid field '{shown}' is ignored: {reason}");
+            lists.warnings.push(Warning { path: shown, message });
         }
         lists.ignored.insert(path);
     }
@@ -176,7 +178,7 @@ impl Problems {
     ///
     /// # Errors
     /// Exceeded limits if there are any, otherwise wrong types, otherwise violated rules.
-    pub(super) fn into_result<T>(self, value: Option<T>) -> Result<(T, Vec<String>), AppError> {
+    pub(super) fn into_result<T>(self, value: Option<T>) -> Result<(T, Vec<Warning>), AppError> {
         let lists = self.0.into_inner();
         if !lists.limits.is_empty() {
             return Err(AppError::NotValid(lists.limits));
@@ -192,7 +194,7 @@ impl Problems {
     }
 
     /// Returns the warnings and ignores all errors.
-    pub(super) fn into_only_warnings(self) -> Vec<String> {
+    pub(super) fn into_only_warnings(self) -> Vec<Warning> {
         self.0.into_inner().warnings
     }
 
@@ -208,7 +210,7 @@ impl Problems {
     /// Exceeded limits and wrong types.
     pub(super) fn into_warnings(self) -> Result<Vec<String>, AppError> {
         self.0.borrow_mut().semantic.clear();
-        self.into_result(Some(())).map(|((), warnings)| warnings)
+        self.into_result(Some(())).map(|((), warnings)| Warning::messages(warnings))
     }
 }
 

@@ -19,6 +19,7 @@ use crate::wire::decode::{AppError, parse_body};
 use crate::wire::deployment::result_json;
 use crate::wire::limits::check_listed;
 use platformd_base::env::blocking;
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::{AppId, RunSpec, SpecVersion, Violation};
 use platformd_core::state::ClusterState;
 use platformd_master::service::{Edit, ServiceError, StartedDeployment};
@@ -55,7 +56,7 @@ impl ParsedChange {
         if !is_partial {
             let decoded = decode_app(&body, app.parent())?;
             let change = Change::Replace(Box::new(decoded.spec));
-            return Ok(Self { app, change, warnings: decoded.warnings });
+            return Ok(Self { app, change, warnings: Warning::messages(decoded.warnings) });
         }
         let mut update = decode_update_in(&body, app.parent())?;
         let warnings = std::mem::take(&mut update.warnings);
@@ -171,10 +172,10 @@ fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
             .take(WARNED_APPS_MAX)
             .flat_map(|body| {
                 let app = body.get("id").and_then(Value::as_str).unwrap_or_default();
-                warnings_about(body).into_iter().map(move |warning| format!("{app}: {warning}"))
+                warnings_about(body).into_iter().map(move |warning| format!("{app}: {}", warning.message))
             })
             .collect(),
-        Some(Ok(body)) => warnings_about(&body),
+        Some(Ok(body)) => Warning::messages(warnings_about(&body)),
         _ => Vec::new(),
     };
     error.with_warnings(warnings)
@@ -199,7 +200,7 @@ async fn create_app(context: &Context, request: &WriteRequest) -> Result<Respons
     let body = created_json(&app, spec, started.version, &started.deployment);
     let mut response = deployment_response(StatusCode::CREATED, &body, &started);
     set_location(&mut response, request, app.as_str());
-    warn(&mut response, &decoded.warnings);
+    warn(&mut response, &Warning::messages(decoded.warnings));
     Ok(response)
 }
 

@@ -23,6 +23,7 @@ use crate::wire::deployment::step_json;
 use crate::wire::group::{GroupUpdate, GroupUpdateKind, decode_group, decode_group_patch};
 use crate::wire::pod::status_json;
 use platformd_base::env::blocking;
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
 use platformd_core::state::ClusterState;
 use platformd_master::service::GroupEdit;
@@ -159,7 +160,7 @@ pub(crate) async fn post(
     let started = context.service.edit_group(edit, request.options(false)).await?;
     let mut response = started_response(StatusCode::CREATED, &started);
     set_location(&mut response, &request, &group);
-    warn(&mut response, &warnings);
+    warn(&mut response, &Warning::messages(warnings));
     Ok(response)
 }
 
@@ -180,7 +181,7 @@ pub(crate) async fn put(
         let started = context.service.edit_group(edit, request.options(false)).await?;
         started_response(StatusCode::OK, &started)
     };
-    warn(&mut response, &warnings);
+    warn(&mut response, &Warning::messages(warnings));
     Ok(response)
 }
 
@@ -205,7 +206,7 @@ pub(crate) async fn patch(
     }
     context.service.edit_group(GroupEdit::EnforceRole { group, enforce }, request.options(false)).await?;
     let mut response = StatusCode::OK.into_response();
-    warn(&mut response, &warnings);
+    warn(&mut response, &Warning::messages(warnings));
     Ok(response)
 }
 

@@ -24,6 +24,7 @@ use crate::wire::embeds::all_pods;
 use crate::wire::limits::check_listed;
 use crate::wire::pod::{decode_pod, pod_json, status_json};
 use platformd_base::env::blocking;
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
 use platformd_core::state::ClusterState;
 use platformd_master::service::{Edit, KillMode, ServiceError, StartedDeployment};
@@ -108,12 +109,12 @@ fn started_response(
     id: AppId,
     spec: RunSpec,
     started: &StartedDeployment,
-    warnings: &[String],
+    warnings: Vec<Warning>,
 ) -> Response {
     let version = started.version;
     let pod = AppVersion { app: id, spec, last_scaling: version, last_config_change: version, keys_index: 0 };
     let mut response = deployment_response(status, &pod_json(&pod), started);
-    warn(&mut response, warnings);
+    warn(&mut response, &Warning::messages(warnings));
     response
 }
 
@@ -131,7 +132,7 @@ pub(crate) async fn create(
         result => result?,
     };
     let path = id.to_string();
-    let mut response = started_response(StatusCode::CREATED, id, decoded.spec, &started, &decoded.warnings);
+    let mut response = started_response(StatusCode::CREATED, id, decoded.spec, &started, decoded.warnings);
     set_location(&mut response, &request, &path);
     Ok(response)
 }
@@ -149,7 +150,7 @@ pub(crate) async fn put(
     }
     let edits = vec![(id.clone(), request.with_parameters(Edit::Put(Box::new(decoded.spec.clone())))?)];
     let started = context.service.edit_apps(edits, request.options(false)).await?;
-    Ok(started_response(StatusCode::OK, id, decoded.spec, &started, &decoded.warnings))
+    Ok(started_response(StatusCode::OK, id, decoded.spec, &started, decoded.warnings))
 }
 
 pub(super) async fn kill_several(

@@ -369,8 +369,7 @@ impl Draft<'_> {
                 .error(format!("the app's field {path} is invalid: {}", explain_code(path, message)));
         };
         for warning in warnings_about(&self.json) {
-            let path = warning.split('\'').skip(1).find(|part| part.starts_with('/')).unwrap_or_default();
-            self.origin(path).error(format!("{warning}; correct or remove it"));
+            self.origin(&warning.path).error(format!("{}; correct or remove it", warning.message));
         }
         let decoded =
             decode_app(&self.json, "/").inspect_err(|error| error.violations().iter().for_each(report));

@@ -139,6 +139,13 @@ pub struct Warning {
     pub message: String,
 }
 
+impl Warning {
+    /// For responses that have no place for the path, such as those with headers.
+    pub fn messages(warnings: Vec<Self>) -> Vec<String> {
+        warnings.into_iter().map(|warning| warning.message).collect()
+    }
+}
+
 #[derive(Debug, Deserialize, Serialize)]
 pub struct DefinitionList {
     pub definitions: Vec<Value>,

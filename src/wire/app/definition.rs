@@ -10,6 +10,7 @@ use super::super::number::{millionths, scalar};
 use super::super::pod::containers_json;
 use super::super::reader::{Fields, Item, Problems, items_at, text_at};
 use super::{encode, health, inputs, network, placement, readiness, roles, volumes};
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::{
     AppId, Backoff, Canary, Completion, Constraint, IdError, KeyChangeAction, KillSelection, Millionths,
     Operator, RolloutOptions, RunSpec, Scalar, Timestamp, UnreachableStrategy, UpgradeStrategy,
@@ -49,13 +50,13 @@ pub(super) fn is_definition_field(name: &str) -> bool {
     !["id", "version"].contains(&name) && !READ_ONLY.contains(&name)
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
     /// The absolute id, if the body has one.
     pub id: Option<AppId>,
     pub spec: RunSpec,
     /// For example `unknown field '/foo'`.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
 }
 
 /// Decodes a definition and resolves relative ids against `base_group`. `domain::validate` checks the rules
@@ -71,7 +72,7 @@ pub fn decode_app(body: &Value, base_group: &str) -> Result<Decoded, AppError> {
 }
 
 /// Warnings about a definition that has errors. An unknown field often causes the errors.
-pub fn warnings_about(body: &Value) -> Vec<String> {
+pub fn warnings_about(body: &Value) -> Vec<Warning> {
     let problems = Problems::default();
     read_app(body, "", "/", &problems);
     problems.into_only_warnings()

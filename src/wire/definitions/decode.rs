@@ -93,10 +93,11 @@ impl Decoder {
         )
     }
 
-    /// Adds warnings about the definition at `path`. Each ends with the path of its field in quotes, if it has one.
-    pub fn warn(&mut self, path: &str, warnings: Vec<String>) {
-        for message in warnings.into_iter().take(PROBLEMS_MAX.saturating_sub(self.warnings.len())) {
-            let field = message.split('\'').skip(1).find(|part| part.starts_with('/')).unwrap_or_default();
+    /// Adds warnings about the definition at `path`.
+    pub fn warn(&mut self, path: &str, warnings: Vec<Warning>) {
+        for Warning { path: field, message } in
+            warnings.into_iter().take(PROBLEMS_MAX.saturating_sub(self.warnings.len()))
+        {
             self.warnings.push(Warning { path: format!("{path}{field}"), message });
         }
     }

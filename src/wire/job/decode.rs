@@ -9,6 +9,7 @@ use super::super::app::definition::INT_MAX;
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Problems, readable_message};
 use super::run;
+use platformd_core::api_types::definitions::Warning;
 use platformd_core::domain::schedule::{EXPRESSION_BYTES_MAX, normalize_cron};
 use platformd_core::domain::validate::{SPEC_BYTES_MAX, too_large};
 use platformd_core::domain::{
@@ -31,7 +32,10 @@ pub struct DecodedJob {
 pub fn decode_job(body: &Value, now: Timestamp) -> Result<DecodedJob, AppError> {
     let problems = Problems::default();
     let read = read_job(body, now, &problems);
-    problems.into_result(read).map(|(job, warnings)| DecodedJob { warnings, ..job }).map_err(not_valid)
+    problems
+        .into_result(read)
+        .map(|(job, warnings)| DecodedJob { warnings: Warning::messages(warnings), ..job })
+        .map_err(not_valid)
 }
 
 /// Returns a schedule and warnings. `id` overrides the id in the body.
@@ -45,7 +49,10 @@ pub fn decode_schedule(
 ) -> Result<(Arc<Schedule>, Vec<String>), AppError> {
     let problems = Problems::default();
     let read = read_schedule(body, "", id, now, &problems);
-    problems.into_result(read).map(|(schedule, warnings)| (Arc::new(schedule), warnings)).map_err(not_valid)
+    problems
+        .into_result(read)
+        .map(|(schedule, warnings)| (Arc::new(schedule), Warning::messages(warnings)))
+        .map_err(not_valid)
 }
 
 /// Converts any error to `NotValid` and replaces error codes with text. Metronome has one top-level message for all

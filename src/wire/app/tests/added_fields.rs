@@ -28,7 +28,7 @@ fn check_ignored(path: &str, value: Value, reason: &str) {
     let warnings = warnings_about(&with);
     let start = format!("invalid field '{path}' is ignored: ");
     assert!(
-        matches!(&warnings[..], [only] if only.starts_with(&start) && only.contains(reason)),
+        matches!(&warnings[..], [only] if only.path == path && only.message.starts_with(&start) && only.message.contains(reason)),
         "{warnings:?}"
     );
 }

@@ -413,7 +413,8 @@ fn treats_null_fields_as_absent() {
 fn warns_about_unknown_app_fields() {
     let body = json!({"id": "/a", "cmd": "x", "foo": 1, "container": {"docker": {"image": "i", "forcePull": true}}, "tasksRunning": 3});
     let decoded = decode_app(&body, "/").unwrap();
-    assert_eq!(decoded.warnings, ["unknown field '/container/docker/forcePull'", "unknown field '/foo'"]);
+    let messages: Vec<_> = decoded.warnings.iter().map(|warning| &warning.message).collect();
+    assert_eq!(messages, ["unknown field '/container/docker/forcePull'", "unknown field '/foo'"]);
 }
 
 #[test]

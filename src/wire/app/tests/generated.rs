@@ -320,7 +320,7 @@ proptest! {
         let decoded = decode_app(&parse_body(&text).unwrap(), "/").unwrap();
         prop_assert_eq!(decoded.id, Some(web()));
         prop_assert_eq!(decoded.spec, spec);
-        prop_assert_eq!(decoded.warnings, Vec::<String>::new());
+        prop_assert_eq!(decoded.warnings, []);
     }
 
     #[test]

@@ -208,6 +208,6 @@ fn examples_are_valid_without_warnings() {
     for example in examples {
         let result = accept(&example);
         assert!(result.is_ok(), "{example}: {result:?}");
-        assert_eq!(warnings_about(&example), Vec::<String>::new(), "{example}");
+        assert_eq!(warnings_about(&example), [], "{example}");
     }
 }

@@ -310,7 +310,7 @@ fn group(body: &Value) -> Outcome {
         assert!(id.as_str().starts_with(&definition.id), "an app is outside its group");
         validated(id, spec)?;
     }
-    Ok(update.warnings.concat())
+    Ok(update.warnings.into_iter().map(|warning| warning.message).collect())
 }
 
 fn job(body: &Value) -> Outcome {
