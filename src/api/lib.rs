@@ -3,7 +3,7 @@
 //! `router` finds the route of a request, and `pipeline` applies its policy on the way to the handler. Handlers decode the
 //! request, call `service` or read the state, and encode the response. `wire` defines the JSON formats.
 //!
-//! The modules form layers, and each uses only lower ones. `tests/it/tidy/api_layers.rs` has their order.
+//! The modules form layers, and each uses only lower ones. `tests/it/tidy/crate_layers.rs` has their order.
 //!
 //! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
 

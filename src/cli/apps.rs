@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::client::http::{self, MasterClient, encode_segment, get_optional};
 use super::client::json::Json;
+pub(crate) use super::client::marathon::api_path;
 use super::client::marathon::{App, Apps, OneApp, SHORT_ID_CHARS, Versions};
 use super::{ExitError, exit_code, old_masters};
 use platformd_core::api_types::apps::{AppSummaries, AppSummary};
@@ -30,10 +31,6 @@ pub(super) fn parse_name(name: &str) -> Result<AppId, ExitError> {
         let text = format!("invalid app {name:?}: {error}; expected a path such as /team/web");
         ExitError::new(exit_code::USAGE, text)
     })
-}
-
-pub(super) fn api_path(app: &AppId) -> String {
-    format!("/v2/apps{app}")
 }
 
 /// Returns an app with its tasks.

@@ -1,8 +1,10 @@
 //! The commands that need only the API of a cluster.
 
+mod apps;
+
 use futures_util::future::LocalBoxFuture;
 
-use super::args::{self, AppCommand};
+pub use self::apps::AppCommand;
 use super::client::without_leader::FindLocalMaster;
 use super::commands::agents::AgentsCommand;
 use super::commands::cluster::{RebalanceFlags, WhatIfFlags};
@@ -91,7 +93,7 @@ impl ClientCommand {
     /// The future is boxed, so that its code is compiled in this crate.
     pub fn run(self, local: FindLocalMaster) -> LocalBoxFuture<'static, Result<(), ExitError>> {
         match self {
-            Self::App(command) => args::run(command, local),
+            Self::App(command) => apps::run(command, local),
             Self::PortForward(flags) => Box::pin(commands::port_forward::run(flags)),
             Self::Notify(command) => Box::pin(commands::notify::run(command)),
             Self::Job(command) => Box::pin(commands::jobs::run(command)),

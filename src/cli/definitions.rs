@@ -9,10 +9,10 @@ use super::apps::{self, api_path};
 use super::client::http::{MasterClient, error_message, get, get_optional, send_change};
 use super::client::json::Json;
 use super::client::marathon::{App, OneApp};
-use super::commands::changes::accepted;
 use super::documents::print_warnings;
 use super::follow::{Change, ChangeKind};
 use super::{ExitError, exit_code};
+use crate::follow::accepted::accepted;
 use platformd_core::domain::AppId;
 
 /// Fields that masters add to the definition of an app.

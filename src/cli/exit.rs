@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::process::ExitCode;
 
 /// Exit codes; the same table is in `docs/reference/cli.md`.
 pub mod exit_code {
@@ -84,7 +83,7 @@ impl ExitError {
         Self::new(exit_code::USAGE, format!("{hints}{ERROR_PREFIX}{}; see --help", one_line(error)))
     }
 
-    fn text_to_print(&self) -> String {
+    pub(crate) fn text_to_print(&self) -> String {
         if self.code == exit_code::OK
             || self.message.lines().last().is_some_and(|line| line.starts_with(ERROR_PREFIX))
         {
@@ -92,21 +91,6 @@ impl ExitError {
         } else {
             format!("{ERROR_PREFIX}{}", one_line(&self.message))
         }
-    }
-
-    /// Prints the message, to standard output for code 0 and to standard error otherwise.
-    pub fn report(&self) -> ExitCode {
-        use std::io::Write as _;
-        if self.message.is_empty() {
-            return ExitCode::from(self.code);
-        }
-        // Write errors are ignored, so that a closed output does not change the exit code.
-        let _ = if self.code == exit_code::OK {
-            writeln!(std::io::stdout(), "{}", self.text_to_print())
-        } else {
-            writeln!(std::io::stderr(), "{}", super::output::terminal::escape(&self.text_to_print()))
-        };
-        ExitCode::from(self.code)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Waits for deployments and shows their progress. The master decides their outcome.
 
+pub(crate) mod accepted;
 mod output;
 mod ports;
 
@@ -11,11 +12,11 @@ use tokio::time::{Instant, sleep};
 
 use super::client::http::{MasterClient, PROGRESS_PATH, send};
 use super::client::json::Json;
-use super::commands::images::describe_pull;
 use super::output::explain::further_counts;
 use super::output::failure::{describe_failure, failure_details};
 use super::output::screen::{Progress, Screen};
 use super::{ExitError, FollowFlags, exit_code, old_masters};
+use crate::images::describe_pull;
 use crate::output::{now, print};
 use platformd_core::api_types::deployments::{AppDeployment, Upgrade};
 use platformd_core::api_types::failure::FailedTask;

@@ -1,5 +1,7 @@
 //! Names on the command line that are not the id of an app: groups, and the services of projects.
 
+pub(crate) mod overview;
+
 use crate::ExitError;
 use crate::apps::{self, AppWithSummary, parse_name};
 use crate::client::http::{MasterClient, get};

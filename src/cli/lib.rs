@@ -20,13 +20,15 @@ pub mod documents;
 mod exit;
 mod follow;
 mod groups;
+mod hosts;
+mod images;
 mod local_images;
 mod old_masters;
 pub mod output;
 pub mod program;
 
 pub use self::args::{
-    AppCommand, EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,
+    EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,
 };
 pub use self::client::http::MasterClient;
 pub use self::client::master_address::MasterAddress;
@@ -34,6 +36,6 @@ pub use self::commands::jobs::JobCommand;
 pub use self::output::lists::OutputFormat;
 pub use exit::{ExitError, disk_advice, exit_code};
 
-pub use self::command::ClientCommand;
-pub use self::commands::agents::DrainFlags;
+pub use self::command::{AppCommand, ClientCommand};
 pub use self::commands::cluster::{RebalanceFlags, WhatIfFlags};
+pub use self::commands::drain::DrainFlags;

@@ -1,19 +1,15 @@
 //! Stands in for the routes that the leader of an earlier release lacks: that of `a0f98b4`, unless another is named.
 
-pub(super) mod deploy;
-
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::ExitError;
-use super::apps::api_path;
 use super::args::host_flags::HostFlags;
 use super::client::http::{MasterClient, get, get_optional};
-use super::client::marathon::{App, OneApp};
-use super::commands::deploy::needs_upgrade;
-use super::commands::images::Images;
+use super::client::marathon::{App, OneApp, api_path};
+use super::{ExitError, exit_code};
+use crate::images::Images;
 use crate::output::now;
 use platformd_core::api_types::app_data::{AppDataInfo, DataWarnings};
 use platformd_core::api_types::apps::{AppStatus, AppSummary};
@@ -149,4 +145,10 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
     let pulls =
         if progress.instances.starting > 0 { Images::get(master, &id).await.0.pulls } else { Vec::new() };
     Ok(ChangeProgress { notes, upgrade, pulls, ..progress })
+}
+
+/// The error for a route that the leader does not have.
+pub(crate) fn needs_upgrade(master: &MasterClient, what: &str) -> ExitError {
+    let text = format!("master {} or its leader is too old for {what}; upgrade the masters", master.url);
+    ExitError::new(exit_code::FAILED, text)
 }

@@ -4,13 +4,10 @@ pub(super) mod explain;
 pub(super) mod failure;
 pub(super) mod lists;
 mod print;
-pub(super) mod projects;
-pub(super) mod rebalance;
 pub mod screen;
 pub mod table;
 pub mod terminal;
 pub(super) mod versions;
-pub(super) mod what_if;
 
 pub use self::print::{print, print_bytes, print_note};
 use platformd_base::env::{Clock as _, SystemClock};

@@ -1,7 +1,7 @@
 //! Checks the architecture and conventions of the repository: module dependencies, pure modules, file sizes,
 //! links and documentation.
 
-mod api_layers;
+mod crate_layers;
 mod loops;
 mod sources;
 
@@ -255,7 +255,7 @@ const UNTYPED_JSON: &[&str] = &[
     "src/cli/commands/kv/import.rs",
     "src/cli/commands/run.rs",
     "src/cli/commands/update.rs",
-    "src/cli/old_masters/deploy.rs",
+    "src/cli/commands/deploy/old_masters.rs",
 ];
 
 const LINES_MAX: usize = 600;

@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{ExitError, PortFlag, exit_code};
+use super::PortFlag;
+use crate::{ExitError, exit_code};
 use platformd_core::domain::parse_secret_name;
 
 /// Parses `64`, `64M`, `512MiB` or `1G` to MiB.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use crate::output::failure::state_name;
 use platformd_core::api_types::error::Reference;
 use platformd_core::api_types::failure::TaskFailure;
+use platformd_core::domain::AppId;
 
 /// Characters of an instance's id that lists show, and that commands accept.
 pub(crate) const SHORT_ID_CHARS: usize = 8;
@@ -213,26 +215,14 @@ impl Task {
     }
 }
 
-/// The state of a task in the words of Docker and Kubernetes.
-pub(crate) fn state_name(state: &str) -> &str {
-    match state {
-        "TASK_STAGING" | "TASK_STARTING" => "starting",
-        "TASK_RUNNING" => "running",
-        "TASK_KILLING" => "stopping",
-        "TASK_KILLED" => "stopped",
-        "TASK_FINISHED" => "finished",
-        "TASK_FAILED" => "failed",
-        "TASK_ERROR" => "error",
-        "TASK_LOST" | "TASK_GONE" | "TASK_DROPPED" => "lost",
-        "TASK_UNREACHABLE" => "unreachable",
-        other => other,
-    }
-}
-
 /// The last digits of the instance's UUID. The first digits are less distinctive: they encode the creation time.
 pub(crate) fn short_id(task: &str) -> &str {
     let instance = task.rsplit_once("._app.").map_or(task, |(instance, _)| instance);
     instance.get(instance.len().saturating_sub(SHORT_ID_CHARS)..).unwrap_or(instance)
+}
+
+pub(crate) fn api_path(app: &AppId) -> String {
+    format!("/v2/apps{app}")
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub enum AgentsCommand {
         #[command(flatten)]
         master: MasterAddress,
         #[command(flatten)]
-        flags: DrainFlags,
+        flags: drain::DrainFlags,
     },
     /// Activate drained agents, so that they get tasks again; tasks that have not moved yet stay
     Activate {
@@ -51,23 +51,6 @@ pub enum AgentsCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
     },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
-pub struct DrainFlags {
-    /// Ids or host names of the agents
-    #[arg(required = true, value_name = "AGENT")]
-    pub agents: Vec<String>,
-    /// Stop tasks that are still there after this time, such as 30m or 1h, or 'never' [default: the deadline of a drain
-    /// in progress, or never]
-    #[arg(long, value_name = "TIME", value_parser = drain::parse_deadline, allow_hyphen_values = true)]
-    pub deadline: Option<drain::Deadline>,
-    /// Also move their volumes to other agents, one at a time; the apps of a volume are stopped during its copy
-    #[arg(long)]
-    pub move_volumes: bool,
-    /// Show progress until no task is left on the agents
-    #[arg(long)]
-    pub wait: bool,
 }
 
 pub(crate) async fn run(command: AgentsCommand, local: FindLocalMaster) -> Result<(), ExitError> {

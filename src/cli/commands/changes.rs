@@ -6,15 +6,16 @@ mod group;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use tokio::time::Instant;
 
 use super::logs::{self, Source};
 use super::{app_data, releases, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
-use crate::client::http::{MasterClient, Response, get, get_optional, send, send_change};
+use crate::client::http::{MasterClient, get, get_optional, send, send_change};
 use crate::client::json::Json;
-use crate::client::marathon::{Accepted, App, OneApp, Tasks};
+use crate::client::marathon::{App, OneApp, Tasks};
+use crate::follow::accepted::accepted;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::print;
@@ -269,51 +270,6 @@ async fn send_each(
         changes.push(accepted(master, app, response, kind).await?);
     }
     Ok(changes)
-}
-
-/// The change that a response reports.
-///
-/// # Errors
-/// If the change was refused.
-pub(crate) async fn accepted(
-    master: &MasterClient,
-    app: AppId,
-    response: Response,
-    kind: ChangeKind,
-) -> Result<Change, ExitError> {
-    if response.status == StatusCode::NOT_FOUND {
-        return Err(not_found(master, &app).await);
-    }
-    let locks = response.locks();
-    if !locks.is_empty() {
-        return Err(locked(master, &locks, &[app]).await);
-    }
-    let Accepted { version, deployment_id, deployments } = response.with_notes().into_result(master)?;
-    let deployment = deployment_id.or(deployments.into_iter().next().map(|it| it.id)).unwrap_or_default();
-    Ok(Change::new(app, deployment, version, kind))
-}
-
-/// The error for a change of `apps` that running `deployments` prevent.
-pub(crate) async fn locked(master: &MasterClient, deployments: &[String], apps: &[AppId]) -> ExitError {
-    let (mut paused, mut changed) = (None, None);
-    for id in deployments {
-        let deployment = apps::deployment(master, id).await;
-        let upgrade =
-            deployment.apps.iter().find(|it| it.upgrade.as_ref().is_some_and(|it| it.paused_since.is_some()));
-        paused = paused.or(upgrade.map(|it| it.app.clone()));
-        let names: BTreeSet<&str> = deployment.changed_apps().collect();
-        // With `--prune`, the change also concerns apps that are not named.
-        let named = apps.iter().map(AppId::as_str).find(|app| apps.len() == 1 || names.contains(app));
-        changed = changed.or(named.or(names.first().copied()).map(str::to_owned));
-    }
-    let app = changed.or(apps.first().map(AppId::to_string)).unwrap_or_default();
-    let next = match paused {
-        Some(paused) => format!("it is paused; continue it with 'platformd resume {paused}'"),
-        None => format!("wait for it with 'platformd wait {app}'"),
-    };
-    let ids = deployments.join(", ");
-    let text = format!("{app} is being changed by deployment {ids}; {next}, or pass --force to replace it");
-    ExitError::new(exit_code::FAILED, text)
 }
 
 /// Ends the canary or baking phase of the app's upgrade.

@@ -1,18 +1,21 @@
 //! `platformd explain`, `what-if` and `rebalance`
 
+mod rebalance;
+mod what_if;
+
 use std::path::PathBuf;
 
 use hyper::{Method, StatusCode};
 
+use self::rebalance::format_rebalance;
+use self::what_if::{format_what_if, placement_problem, request_body};
 use super::jobs;
 use crate::client::http::{MasterClient, send, send_request};
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
+use crate::groups::overview::{format_heading, urgency};
 use crate::groups::{self, Named};
 use crate::output::explain::{format_explanation, format_job_explanation};
 use crate::output::print;
-use crate::output::projects::{format_heading, urgency};
-use crate::output::rebalance::format_rebalance;
-use crate::output::what_if::{format_what_if, placement_problem, request_body};
 use crate::{ExitError, apps, exit_code};
 use platformd_core::api_types::what_if::CancelledMoves;
 use platformd_core::domain::Sorting as _;

@@ -3,6 +3,7 @@
 mod cluster;
 mod images;
 mod logins;
+mod old_masters;
 pub(super) mod preview;
 mod project;
 mod published_ports;
@@ -15,16 +16,17 @@ use hyper::{Method, StatusCode};
 
 pub use self::project::{LoadedProject, is_project};
 pub(super) use self::release::confirm_dangers;
-use super::changes::locked;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
 use crate::compose::convert::only_gains_safeguards;
 use crate::compose::load::is_compose;
 use crate::documents::directory::Directory;
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
+use crate::follow::accepted::{locked, started_changes};
 use crate::follow::{Change, ChangeKind, follow};
+use crate::old_masters::needs_upgrade;
 use crate::output::print;
-use crate::{ExitError, FollowFlags, apps, exit_code, old_masters};
+use crate::{ExitError, FollowFlags, apps, exit_code};
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
 use platformd_core::api_types::error::ErrorCode;
@@ -133,8 +135,7 @@ pub(crate) async fn deploy(
         if dry_run || prune {
             return Err(needs_upgrade(master, "--dry-run and --prune"));
         }
-        return follow(master, &old_masters::deploy::deploy(master, &documents, force).await?, follow_flags)
-            .await;
+        return follow(master, &old_masters::deploy(master, &documents, force).await?, follow_flags).await;
     }
     let mut warnings = warnings_in(&response.body);
     print_warnings(&directory.take_warnings(&mut warnings))?;
@@ -195,22 +196,6 @@ fn accepted_changes(
     releases.iter().try_for_each(super::releases::announce)?;
     started.deleted.iter().try_for_each(|app| print(&format!("Deleting {app}, which the files omit\n")))?;
     Ok(Some(started_changes(response, ChangeKind::Definition)))
-}
-
-/// `kind` is that of the apps that are not deleted.
-pub(super) fn started_changes(response: DeployResponse, kind: ChangeKind) -> Vec<Change> {
-    let Some(started) = response.started else { return Vec::new() };
-    let defined = response.apps.into_iter().map(|app| (app, kind));
-    let changes = defined.chain(started.deleted.into_iter().map(|app| (app, ChangeKind::Deletion)));
-    let (deployment, version) = (started.deployment_id, started.version);
-    let change = |(app, kind)| Change::new(app, deployment.clone(), version.clone(), kind);
-    changes.map(change).collect()
-}
-
-/// The error for a route that the leader does not have.
-pub(crate) fn needs_upgrade(master: &MasterClient, what: &str) -> ExitError {
-    let text = format!("master {} or its leader is too old for {what}; upgrade the masters", master.url);
-    ExitError::new(exit_code::FAILED, text)
 }
 
 /// Whether there are `deployments`, and each rolls back, or has one of `ids` that fails or waits for an agent that fits.

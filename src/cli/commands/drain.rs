@@ -11,7 +11,7 @@ use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::client::json::Json;
 use crate::client::master_urls::MasterUrls;
 use crate::output::print;
-use crate::{DrainFlags, ExitError, exit_code};
+use crate::{ExitError, exit_code};
 use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::members::MemberList;
@@ -27,6 +27,23 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum of `--deadline`. Masters have the same limit.
 const DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct DrainFlags {
+    /// Ids or host names of the agents
+    #[arg(required = true, value_name = "AGENT")]
+    pub agents: Vec<String>,
+    /// Stop tasks that are still there after this time, such as 30m or 1h, or 'never' [default: the deadline of a drain
+    /// in progress, or never]
+    #[arg(long, value_name = "TIME", value_parser = parse_deadline, allow_hyphen_values = true)]
+    pub deadline: Option<Deadline>,
+    /// Also move their volumes to other agents, one at a time; the apps of a volume are stopped during its copy
+    #[arg(long)]
+    pub move_volumes: bool,
+    /// Show progress until no task is left on the agents
+    #[arg(long)]
+    pub wait: bool,
+}
 
 /// When to stop tasks that are still on a draining agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

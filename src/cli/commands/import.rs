@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-use super::changes::accepted;
 use crate::apps::parse_name;
 use crate::client::http::{MasterClient, get, send_change};
 use crate::client::json::Json;
 use crate::definitions::put_pod;
+use crate::follow::accepted::accepted;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, count_of, format_table};
@@ -238,7 +238,7 @@ impl Plan {
         if !violations.is_empty() {
             return Err(violations.iter().map(ToString::to_string).collect());
         }
-        notes.extend(decoded.warnings);
+        notes.extend(decoded.warnings.into_iter().map(|warning| warning.message));
         notes.extend(needed_settings(&decoded.spec));
         for (container, spec) in decoded.spec.containers() {
             notes.extend(

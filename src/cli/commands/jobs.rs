@@ -1,6 +1,9 @@
 //! Commands for jobs.
 
+mod console;
 pub(super) mod definition;
+mod logs;
+mod run;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,11 +11,11 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
+use self::console::Console;
 use self::definition::{ScheduleChange, create, deploy, schedule_job};
+use self::logs::logs;
+use self::run::start;
 use super::exec::check_terminal;
-use super::job_console::Console;
-use super::job_logs::logs;
-use super::job_run::start;
 use super::tokens::new_job_name;
 use crate::args::task_flags::{check_not_command, parse_cpus, parse_mem};
 use crate::client::http::{MasterClient, Response, encode_segment, get, send};

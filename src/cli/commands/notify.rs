@@ -2,10 +2,10 @@
 
 use hyper::{Method, Uri};
 
-use super::deploy::needs_upgrade;
 use super::login::prompt;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send_change, send_request};
 use crate::client::json::Json;
+use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::terminal::escape_line;

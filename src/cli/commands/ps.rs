@@ -94,7 +94,7 @@ pub(crate) async fn ps(
     }
     let table =
         format_instances(&apps::find_with_summary(master, &id).await?, now(), format, &Screen::stdout());
-    print(&(table + &super::hosts::host_footer(master, Some(&id)).await))
+    print(&(table + &crate::hosts::host_footer(master, Some(&id)).await))
 }
 
 /// Formats the apps of a group. Those of a project have their names in it, and are followed by its host names.
@@ -104,7 +104,7 @@ pub(crate) async fn format_group(master: &MasterClient, group: &Group, format: O
     }
     let mut hosts = Vec::new();
     for (id, _) in group.members.iter().filter(|(_, it)| !it.app.ports.is_empty()).take(HOSTED_APPS_MAX) {
-        hosts.extend(super::hosts::host_lines(master, Some(id)).await);
+        hosts.extend(crate::hosts::host_lines(master, Some(id)).await);
     }
     let table = format_table(group.apps(), SERVICE_COLUMNS, now(), format, &Screen::stdout());
     if hosts.is_empty() { table } else { format!("{table}\n{}\n", hosts.join("\n")) }
@@ -122,7 +122,7 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
         format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout())
     };
     let table = table + &super::frameworks::footer(master, format).await;
-    let table = table + &super::hosts::host_footer(master, None).await;
+    let table = table + &crate::hosts::host_footer(master, None).await;
     print(&(table + &brake::get(master).await.as_ref().map(brake::footer).unwrap_or_default()))
 }
 

@@ -5,7 +5,7 @@ use hyper::Method;
 use crate::args::task_flags::{parse_cpus, parse_mem};
 use crate::client::http::{MasterClient, encode_segment, get_optional, send_request};
 use crate::client::json::Json;
-use crate::commands::deploy::needs_upgrade;
+use crate::old_masters::needs_upgrade;
 use crate::output::lists::mebibytes;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};

@@ -5,7 +5,7 @@ use hyper::Method;
 use super::login::prompt;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send_change, send_request};
 use crate::client::json::Json;
-use crate::commands::deploy::needs_upgrade;
+use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print};

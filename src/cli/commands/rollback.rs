@@ -7,14 +7,16 @@ mod version;
 use hyper::{Method, StatusCode};
 
 use self::version::{RollbackTarget, find_rollback_target};
-use super::deploy::{confirm_dangers, needs_upgrade, preview, started_changes};
+use super::deploy::{confirm_dangers, preview};
 use super::releases;
 use crate::client::http::{MasterClient, error_message, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::App;
 use crate::definitions::{definition, replace, restore_pod};
+use crate::follow::accepted::started_changes;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Named};
+use crate::old_masters::needs_upgrade;
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, MasterAddress, apps, exit_code};
 use platformd_core::api_types::definitions::{DeployResponse, Preview};

@@ -3,12 +3,12 @@
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::changes::accepted;
 use super::ps::format_instances;
 use crate::apps::{find_with_summary, parse_name};
 use crate::args::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
 use crate::client::http::{MasterClient, send_change};
 use crate::client::json::Json;
+use crate::follow::accepted::accepted;
 use crate::follow::{ChangeKind, follow};
 use crate::output::screen::Screen;
 use crate::output::{now, print};

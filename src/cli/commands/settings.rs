@@ -7,7 +7,7 @@ use hyper::Method;
 use crate::args::SecretArgument;
 use crate::client::http::{MasterClient, get_optional, send_change};
 use crate::client::json::Json;
-use crate::commands::deploy::needs_upgrade;
+use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, count_of, format_table};
 use crate::output::terminal::escape;

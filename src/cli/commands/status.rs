@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use self::resources::Measured;
 use super::brake;
-use super::deploy::needs_upgrade;
-use super::images::{Images, describe_pull};
 use super::ps::{TASK_COLUMNS, format_group, format_instances};
 use crate::apps::{self, AppWithSummary, api_path, parse_name};
 use crate::client::http::{MasterClient, encode_segment, get, get_optional};
@@ -19,9 +17,11 @@ use crate::client::without_leader::{FindLocalMaster, look};
 use crate::definitions::changed_fields;
 use crate::documents::yaml;
 use crate::follow::describe_pause;
+use crate::groups::overview::{describe_projects, format_heading};
 use crate::groups::{self, Group, Named};
+use crate::images::{Images, describe_pull};
+use crate::old_masters::needs_upgrade;
 use crate::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
-use crate::output::projects::{describe_projects, format_heading};
 use crate::output::screen::{Screen, truncate};
 use crate::output::table::{age, count_of, format_table, join};
 use crate::output::terminal::escape_line;
@@ -133,7 +133,7 @@ async fn app_or_group(master: &MasterClient, named: Named, format: OutputFormat)
     if format == OutputFormat::Json {
         return Ok(());
     }
-    print(&(super::hosts::host_footer(master, Some(&id)).await + &problem_footer(master, &id).await))
+    print(&(crate::hosts::host_footer(master, Some(&id)).await + &problem_footer(master, &id).await))
 }
 
 async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Result<(), ExitError> {
@@ -233,7 +233,7 @@ async fn cluster(
         let measured = if projects.is_empty() { None } else { Some(Measured::latest(master, None).await) };
         print(&format_cluster(&members, status.as_ref(), &projects, measured))?;
         if cluster.is_some() {
-            print(&super::hosts::host_footer(master, None).await)?;
+            print(&crate::hosts::host_footer(master, None).await)?;
         }
     }
     match quorum_problem(&members) {

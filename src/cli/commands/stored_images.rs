@@ -3,7 +3,7 @@
 use crate::apps::parse_name;
 use crate::client::http::{MasterClient, get_optional};
 use crate::client::json::Json;
-use crate::commands::deploy::needs_upgrade;
+use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print};

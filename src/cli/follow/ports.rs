@@ -53,7 +53,7 @@ pub(super) async fn service_ports(master: &MasterClient, apps: &[&AppId]) -> Vec
                     ));
                 }
             }
-            lines.extend(crate::commands::hosts::host_lines(master, Some(*id)).await);
+            lines.extend(crate::hosts::host_lines(master, Some(*id)).await);
         }
         if are_open || Instant::now() >= deadline {
             return lines;

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::archive::{SavedImage, Section};
 use crate::client::http::{MasterClient, Response, send_body, send_change};
 use crate::client::json::Json;
-use crate::commands::deploy::needs_upgrade;
+use crate::old_masters::needs_upgrade;
 use crate::output::print_note;
 use crate::{ExitError, exit_code};
 use platformd_base::env;

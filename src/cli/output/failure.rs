@@ -2,7 +2,6 @@
 
 use super::table::age;
 use super::terminal::escape_line;
-use crate::client::marathon::state_name;
 use platformd_core::api_types::failure::{FailedTask, TaskFailure};
 use platformd_core::domain::Timestamp;
 
@@ -53,6 +52,22 @@ fn fold_stack_frames(output: &[String]) -> Vec<String> {
         _ => run.to_vec(),
     };
     output.chunk_by(|line, next| is_frame(line) && is_frame(next)).flat_map(fold).collect()
+}
+
+/// The state of a task in the words of Docker and Kubernetes.
+pub(crate) fn state_name(state: &str) -> &str {
+    match state {
+        "TASK_STAGING" | "TASK_STARTING" => "starting",
+        "TASK_RUNNING" => "running",
+        "TASK_KILLING" => "stopping",
+        "TASK_KILLED" => "stopped",
+        "TASK_FINISHED" => "finished",
+        "TASK_FAILED" => "failed",
+        "TASK_ERROR" => "error",
+        "TASK_LOST" | "TASK_GONE" | "TASK_DROPPED" => "lost",
+        "TASK_UNREACHABLE" => "unreachable",
+        other => other,
+    }
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use super::lists::OutputFormat;
 use super::screen::{Screen, truncate};
 use super::terminal::escape_line;
-use crate::OutputFormat;
 pub use platformd_core::api_types::count_of;
 use platformd_core::domain::Timestamp;
 

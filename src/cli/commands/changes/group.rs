@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 
-use super::{locked, releases, version_before_stop};
+use super::{releases, version_before_stop};
 use crate::apps::{AppWithSummary, is_in_group};
 use crate::client::http::{MasterClient, get_optional, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::Accepted;
 use crate::compose::SECRETS_GROUP;
+use crate::follow::accepted::{locked, started_changes};
 use crate::follow::{Change, ChangeKind};
 use crate::groups::Group;
 use crate::output::table::{count_of, join};
@@ -153,7 +154,7 @@ async fn change_project(
     }
     let response: DeployResponse = response.into_result(master)?;
     response.warnings.iter().for_each(|warning| print_note(&warning.message));
-    Ok(crate::commands::deploy::started_changes(response, ChangeKind::Scale))
+    Ok(started_changes(response, ChangeKind::Scale))
 }
 
 /// Starts the deployment that changes `apps`, unless there are none.

@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use crate::client::http::{MasterClient, get, get_optional};
 use crate::client::json::{Json, unexpected_response};
-use crate::commands::deploy::needs_upgrade;
 use crate::compose::convert::Cluster;
+use crate::old_masters::needs_upgrade;
 use crate::{ExitError, exit_code};
 use platformd_core::api_types::access::Identity;
 use platformd_core::api_types::agents::{Agent, AgentList};

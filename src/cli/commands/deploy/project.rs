@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use hyper::{Method, StatusCode};
 
-use super::{DeployFlags, accepted_changes, cluster, images, logins, needs_upgrade, published_ports, submit};
+use super::{DeployFlags, accepted_changes, cluster, images, logins, published_ports, submit};
 use crate::client::http::{MasterClient, Response, error_message, explain_code, send};
 use crate::client::json::Json;
 use crate::compose::convert::files::{read_large_tree, read_tree};
@@ -17,6 +17,7 @@ use crate::compose::project::{Project, Selection};
 use crate::documents::directory::Directory;
 use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
+use crate::old_masters::needs_upgrade;
 use crate::output::screen::confirm_despite_pipe;
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code, local_images};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::client::http::{MasterClient, get};
-use crate::commands::hosts::host_lines;
 use crate::compose::convert::{Converted, PublishedPort};
+use crate::hosts::host_lines;
 use crate::output::terminal::escape_line;
 use crate::{ExitError, exit_code};
 use platformd_core::api_types::agents::AgentList;

@@ -7,12 +7,12 @@ use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::console::Console;
 use super::{TaskFlags, how_to_change, not_found, path, send_job_request};
 use crate::args::task_flags::{add_secrets, command_field, quote, variables};
 use crate::client::http::{MasterClient, encode_segment, get, send};
 use crate::client::json::Json;
 use crate::client::metronome::Schedule;
-use crate::commands::job_console::Console;
 use crate::documents::{Documents, Scope, print_warnings};
 use crate::output::print;
 use crate::{ExitError, apps, exit_code, groups, local_images};

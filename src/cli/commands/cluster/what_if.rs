@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::table::{count_of, join};
+use super::WhatIfFlags;
 use crate::client::json::Json;
 use crate::output::print_note;
-use crate::{ExitError, WhatIfFlags, exit_code};
+use crate::output::table::{count_of, join};
+use crate::{ExitError, exit_code};
 use platformd_core::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
 use platformd_core::domain::PortRanges;
 use platformd_core::domain::separator_warning;

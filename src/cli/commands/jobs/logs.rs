@@ -6,10 +6,10 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::jobs::{POLL_INTERVAL, send_job_request};
-use super::logs::{print_rest, print_stream, query};
+use super::{POLL_INTERVAL, send_job_request};
 use crate::client::http::{MasterClient, encode_segment, get_stream};
 use crate::client::metronome::{History, Run};
+use crate::commands::logs::{print_rest, print_stream, query};
 use crate::output::print_note;
 use crate::{ExitError, LogRange, exit_code};
 

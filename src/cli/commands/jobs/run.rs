@@ -8,9 +8,9 @@ use hyper::Method;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::job_console::{Console, attach};
-use super::job_logs::follow;
-use super::jobs::{path, result_of, send_job_request};
+use super::console::{Console, attach};
+use super::logs::follow;
+use super::{path, result_of, send_job_request};
 use crate::client::http::{MasterClient, encode_segment, send_change};
 use crate::client::json::Json;
 use crate::client::metronome::{History, Run, RunStatus};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::table::join;
 use crate::groups::Group;
+use crate::output::table::join;
 use platformd_core::api_types::apps::{AppStatus, AppSummary};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::group::parent_group;

@@ -5,11 +5,11 @@ use serde_json::json;
 
 use crate::client::http::{MasterClient, send_change};
 use crate::client::json::Json;
-use crate::commands::changes::accepted;
-use crate::commands::deploy::needs_upgrade;
 use crate::definitions::{instances_now, put_pod};
 use crate::documents::{Documents, Scope, print_warnings};
+use crate::follow::accepted::accepted;
 use crate::follow::{Change, ChangeKind};
+use crate::old_masters::needs_upgrade;
 use crate::{ExitError, exit_code};
 use platformd_core::domain::AppId;
 use platformd_core::planner::Edit;

@@ -3,11 +3,11 @@
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::exec::run_in_task;
-use super::job_logs::{MASTER_TIMEOUT, WAITING_NOTE_AFTER, follow};
-use super::jobs::{POLL_INTERVAL, send_job_request};
+use super::logs::{MASTER_TIMEOUT, WAITING_NOTE_AFTER, follow};
+use super::{POLL_INTERVAL, send_job_request};
 use crate::client::http::{MasterClient, encode_segment};
 use crate::client::metronome::{History, Run};
+use crate::commands::exec::run_in_task;
 use crate::output::print_note;
 use crate::{ExitError, LogRange};
 use platformd_core::protocol::ExecOutput;
