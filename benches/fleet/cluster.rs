@@ -8,6 +8,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+/// `PLATFORMD_TEST_BINARY` names another build, such as that of an earlier release.
+pub fn binary() -> PathBuf {
+    std::env::var_os("PLATFORMD_TEST_BINARY").map_or(env!("CARGO_BIN_EXE_platformd").into(), PathBuf::from)
+}
+
 pub struct Process(pub Child);
 
 impl Drop for Process {
@@ -56,7 +61,7 @@ impl Cluster {
             &data_dir,
         ];
         let log = std::fs::File::options().create(true).append(true).open(self.dir.join(format!("m{n}.log")));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
+        let mut command = Command::new(binary());
         let log = log.expect("a log file");
         let log_copy = log.try_clone().expect("a log file");
         Process(

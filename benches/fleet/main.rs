@@ -20,6 +20,7 @@ mod frameworks;
 mod group;
 mod probe;
 mod simulated_agents;
+mod watched;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -52,6 +53,7 @@ struct Flags {
     starting: bool,
     restart: bool,
     web_ui: bool,
+    watched: bool,
     deadline: u64,
     hold: u64,
 }
@@ -64,7 +66,8 @@ fn usage() -> ! {
          --cpus X (0.01; per instance)  --agent-cpus X (64; per agent)\n\
          --starting (agents report TASK_STARTING first)  --restart (restart the masters at the end)\n\
          --web-ui (measure the overview; needs chromium, chromedriver and python3)\n\
-         --deadline SECONDS (600)  --hold SECONDS (0; then measure the idle leader again)"
+         --watched (with a webhook and backups of volumes; needs restic)\n\
+         --deadline SECONDS (600)  --hold SECONDS (0; measure the idle leader for so long, once all tasks run)"
     );
     std::process::exit(64)
 }
@@ -83,6 +86,7 @@ impl Flags {
             starting: false,
             restart: false,
             web_ui: false,
+            watched: false,
             deadline: 600,
             hold: 0,
         };
@@ -103,6 +107,7 @@ impl Flags {
                 "--starting" => flags.starting = true,
                 "--restart" => flags.restart = true,
                 "--web-ui" => flags.web_ui = true,
+                "--watched" => flags.watched = true,
                 "--bench" => {} // From cargo.
                 _ => usage(),
             }
@@ -162,6 +167,7 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(dir.path(), flags.masters);
     wait_until("a leader is elected", Duration::from_secs(60), || cluster.leader().is_some());
+    let _real_agent = flags.watched.then(|| watched::set_up(&cluster, dir.path()));
     let mut simulated_agents = SimulatedAgentsProcess::start(&cluster.cluster, flags);
     let timeout = Duration::from_secs(flags.deadline);
     let started_at = Instant::now();
@@ -177,7 +183,7 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
     let leader = cluster.leader().expect("a leader");
     let pids: Vec<u32> = cluster.masters.iter().map(|master| master.0.id()).collect();
     let empty_kib = memory_kib(pids[leader], "VmRSS");
-    let mut figures = BTreeMap::from([("idle leader, % of a core", idle_share(pids[leader]))]);
+    let mut figures = BTreeMap::from([("idle leader, % of a core", idle_share(pids[leader], 3))]);
 
     let probe = Probe::start(cluster.http[leader].clone());
     let cpu: Vec<f64> = pids.iter().map(|pid| cpu_us(*pid)).collect();
@@ -223,6 +229,10 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
         spent.iter().enumerate().filter(|(n, _)| *n != leader).map(|(_, us)| us).sum::<f64>()
             / (flags.masters.max(2) - 1) as f64;
     let seconds = |at: Duration| at.as_secs_f64();
+    // Before the first scrape, which starts a simulation.
+    if flags.hold > 0 {
+        figures.insert("idle leader with tasks, % of a core", idle_share(pids[leader], flags.hold));
+    }
     let log_bytes = metric(&cluster.http[leader], "platformd_log_size_bytes");
     println!(
         "  half confirmed after {:.2} s, all launched {:.2} s, all confirmed {:.2} s, readable {:.2} s, deployed {:.2} s",
@@ -252,10 +262,6 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
     figures.insert("small read under load, p50 ms", latencies.read_p50);
     figures.insert("small read under load, p99 ms", latencies.read_p99);
     figures.insert("small requests that failed", latencies.failed as f64);
-    if flags.hold > 0 {
-        std::thread::sleep(Duration::from_secs(flags.hold));
-        figures.insert("idle leader with tasks, % of a core", idle_share(pids[leader]));
-    }
     for (name, value) in &figures {
         println!("  {name:<44} {value:>10.1}");
     }
@@ -278,8 +284,8 @@ fn measure_overview(http: &str) {
 }
 
 /// Percent of a core that the leader uses while agents only send heartbeats and report usage.
-fn idle_share(pid: u32) -> f64 {
-    let (before, pause) = (cpu_us(pid), Duration::from_secs(3));
+fn idle_share(pid: u32, seconds: u64) -> f64 {
+    let (before, pause) = (cpu_us(pid), Duration::from_secs(seconds));
     std::thread::sleep(pause);
     (cpu_us(pid) - before) / pause.as_micros() as f64 * 100.0
 }
