@@ -42,6 +42,7 @@ struct Shared {
     is_stopped: AtomicBool,
     streams: Mutex<Vec<UnixStream>>,
     faults: Mutex<Vec<(Call, Fault)>>,
+    requests: Mutex<Vec<Vec<u8>>>,
     action: Mutex<Option<(Call, Action)>>,
 }
 
@@ -77,6 +78,11 @@ impl DockerProxy {
         *self.shared.action.lock().unwrap() = Some((call, Box::new(action)));
     }
 
+    /// How often the call was made so far.
+    pub fn count(&self, call: Call) -> usize {
+        self.shared.requests.lock().unwrap().iter().filter(|request| is_call(request, call)).count()
+    }
+
     /// Faults that have not taken effect yet.
     pub fn pending_faults(&self) -> Vec<(Call, Fault)> {
         self.shared.faults.lock().unwrap().clone()
@@ -100,6 +106,7 @@ impl Shared {
     /// Serves one connection. The agent opens a new one for each call.
     fn serve(&self, mut client: UnixStream) -> std::io::Result<()> {
         let request = read_head(&mut client)?;
+        self.requests.lock().unwrap().push(request.clone());
         let action = self.action.lock().unwrap().take_if(|(call, _)| is_call(&request, *call));
         action.into_iter().for_each(|(_, action)| action());
         let fault = self.take_fault(&request);

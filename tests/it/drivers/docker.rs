@@ -433,6 +433,19 @@ async fn starts_container_created_by_crashed_agent() {
 }
 
 #[tokio::test]
+async fn concurrent_starts_ask_once_for_the_settings_of_the_engine() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let info = ("GET", "/info");
+    let earlier = proxy.count(info);
+    // So that all starts need the answer before it comes.
+    proxy.before(info, || std::thread::sleep(Duration::from_millis(500)));
+    let launches = [(); 4].map(|()| runtime.launch("sleep 600"));
+    futures_util::future::join_all(launches.iter().map(|launch| start(&driver, launch))).await;
+    assert_eq!(proxy.count(info) - earlier, 1);
+}
+
+#[tokio::test]
 async fn keeps_waiting_for_task_during_docker_outage() {
     let Some(runtime) = runtime().await else { return };
     let (proxy, driver) = runtime.connect_through_proxy().await;

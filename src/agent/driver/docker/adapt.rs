@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, ResourcesUlimits, SystemInfo};
-use parking_lot::Mutex;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::DockerDriver;
@@ -54,13 +54,19 @@ impl From<SystemInfo> for EngineInfo {
 
 impl DockerDriver {
     pub(super) async fn engine_info(&self) -> Result<EngineInfo, CallError> {
-        let cached = || self.info.0.lock();
-        if let Some((_, info)) = cached().clone().filter(|(at, _)| at.elapsed() < INFO_AGE_MAX) {
-            return Ok(info);
-        }
-        let info = EngineInfo::from(within(QUERY_TIMEOUT, self.engine.docker()?.info()).await?);
-        *cached() = Some((Instant::now(), info.clone()));
-        Ok(info)
+        // The engine runs several programs for this call, so the starts of a deployment wait for one answer.
+        let ask_once = async {
+            let mut cached = self.info.0.lock().await;
+            if let Some((at, info)) = &*cached
+                && at.elapsed() < INFO_AGE_MAX
+            {
+                return Ok(info.clone());
+            }
+            let info = EngineInfo::from(self.engine.docker()?.info().await?);
+            *cached = Some((Instant::now(), info.clone()));
+            Ok::<_, CallError>(info)
+        };
+        within(QUERY_TIMEOUT, ask_once).await
     }
 
     /// Asks the engine for the settings of the image, unless they are given. Returns the user of the container and the
