@@ -60,6 +60,10 @@ pub(super) fn victims(
     tasks_to_kill: &[InstanceId],
     spec: &RunSpec,
 ) -> Vec<InstanceId> {
+    // Deployments ask at each step, also while an app grows.
+    if surplus == 0 && tasks_to_kill.is_empty() {
+        return Vec::new();
+    }
     let (mut selected, rest): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
         candidates.iter().copied().partition(|row| tasks_to_kill.contains(&row.id));
     let mut rest: Vec<_> = rest.into_iter().map(|row| (kill_order(state, row), since(row), row)).collect();
