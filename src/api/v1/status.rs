@@ -13,6 +13,7 @@ use platformd_base::env::blocking;
 use platformd_base::telemetry::{Source, metrics};
 use platformd_core::api_types::status::ClusterStatus;
 use platformd_core::state::ClusterState;
+use platformd_master::service::InstanceTallies;
 use platformd_master::service::status::{
     AppErrors, LeaderFacts, RequestErrors, StatusSource, cluster_status, periods_around_upgrade,
     problem_counts,
@@ -23,12 +24,15 @@ pub(crate) async fn show(
     query: Query,
 ) -> Result<Json<ClusterStatus>, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    Ok(Json(blocking(move || cluster_status(&view, &facts(&context, &view), context.now())).await))
+    let status = move || {
+        cluster_status(&view, &mut InstanceTallies::default(), &facts(&context, &view), context.now())
+    };
+    Ok(Json(blocking(status).await))
 }
 
 pub fn status_source(context: &Context) -> StatusSource {
     let context = Arc::clone(context);
-    Arc::new(move |state| cluster_status(state, &facts(&context, state), context.now()))
+    Arc::new(move |state, tallies| cluster_status(state, tallies, &facts(&context, state), context.now()))
 }
 
 /// Counts the problems by code, while this master leads and `context` is in use.
@@ -38,7 +42,8 @@ pub fn problem_metrics(context: &Context) -> Source {
     Box::new(move |samples| {
         let Some(context) = weak.upgrade().filter(|context| context.is_leader()) else { return };
         let state = context.store().snapshot();
-        for (code, count) in problem_counts(&state, &facts(&context, &state), context.now()) {
+        let mut tallies = InstanceTallies::default();
+        for (code, count) in problem_counts(&state, &mut tallies, &facts(&context, &state), context.now()) {
             samples.set_count(&metrics::PROBLEMS, &[code.as_str()], count);
         }
     })

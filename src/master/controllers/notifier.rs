@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use super::background::BackgroundTasks;
 use super::interval::Interval;
 use super::{Controller, ControllerError};
-use crate::service::ClusterService;
 use crate::service::notifications::{ProblemWatch, next_notification};
 use crate::service::status::StatusSource;
+use crate::service::{ClusterService, InstanceTallies};
 use crate::webhooks::{Deliveries, Delivery};
 use platformd_base::env::{Clock, blocking};
 use platformd_base::store::View;
@@ -37,6 +37,7 @@ pub(super) struct Notifier {
     status: StatusSource,
     deliveries: Deliveries,
     checks: Interval,
+    tallies: InstanceTallies,
     started: Instant,
     /// `None` while there is no receiver, or no majority.
     watch: Option<ProblemWatch>,
@@ -57,6 +58,7 @@ impl Notifier {
             status,
             deliveries,
             checks: Interval::due_now(CHECK_INTERVAL),
+            tallies: InstanceTallies::default(),
             started: Instant::now(),
             watch: None,
             sending: BackgroundTasks::new(),
@@ -82,14 +84,19 @@ impl Notifier {
     }
 
     fn reset(&mut self) {
-        self.watch = None;
+        if self.watch.take().is_some() {
+            // They keep a state alive.
+            self.tallies = InstanceTallies::default();
+        }
         self.deliveries.retain(|_| false);
     }
 
     async fn send_due(&mut self, state: View) {
         self.deliveries.retain(|name| state.receivers().any(|receiver| receiver.name == name));
         let (view, status) = (View::clone(&state), Arc::clone(&self.status));
-        let status = blocking(move || status(&view)).await;
+        let mut tallies = std::mem::take(&mut self.tallies);
+        let (status, tallies) = blocking(move || (status(&view, &mut tallies), tallies)).await;
+        self.tallies = tallies;
         let now = self.started.elapsed();
         let notified = state.receivers().filter_map(|receiver| receiver.row.notified.as_ref());
         let announced = notified.flat_map(|notified| &notified.problems);

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::instance_tallies::{InstanceTallies, InstanceTally};
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::status::ProblemCode;
-use platformd_core::domain::{AppId, AppVersion, TaskId, TaskState, Timestamp};
-use platformd_core::state::{AppRow, ClusterState, InstanceRow, InstanceState, TaskFailure};
+use platformd_core::domain::{AppId, AppVersion, TaskId, Timestamp};
+use platformd_core::state::{AppRow, ClusterState, TaskFailure};
 
 /// How long after the end of its backoff a failure counts as recent.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
@@ -37,6 +38,17 @@ pub struct AppHealth<'a> {
 
 /// Of one app, or of all in the order of their ids. Reads their instances, but no agents.
 pub fn app_health<'a>(state: &'a ClusterState, only: Option<&AppId>, now: Timestamp) -> Vec<AppHealth<'a>> {
+    health_from_tallies(state, &mut InstanceTallies::default(), only, now)
+}
+
+/// Reads only the instances that `tallies` does not know yet.
+pub(super) fn health_from_tallies<'a>(
+    state: &'a ClusterState,
+    tallies: &mut InstanceTallies,
+    only: Option<&AppId>,
+    now: Timestamp,
+) -> Vec<AppHealth<'a>> {
+    tallies.advance_to(state);
     let mut unknown_tasks: BTreeMap<AppId, usize> = BTreeMap::new();
     state.apps_of_unknown_tasks().for_each(|app| *unknown_tasks.entry(app).or_default() += 1);
     let actions =
@@ -49,6 +61,7 @@ pub fn app_health<'a>(state: &'a ClusterState, only: Option<&AppId>, now: Timest
             state,
             row,
             state.current(&row.id)?,
+            tallies.of_app(&row.id),
             deploying_since.get(&row.id).copied(),
             unknown_tasks,
             now,
@@ -61,21 +74,14 @@ fn health<'a>(
     state: &ClusterState,
     row: &'a AppRow,
     current: &AppVersion,
+    instances: &InstanceTally,
     deploying_since: Option<Timestamp>,
     unknown_tasks: usize,
     now: Timestamp,
 ) -> AppHealth<'a> {
-    let (unconfirmed, instances): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
-        state.app_instances(&row.id).filter(|it| !it.expunged).partition(|it| state.is_unconfirmed(it));
-    let tasks = || instances.iter().filter_map(|it| it.task.as_ref()).filter(|task| task.is_live());
-    let running =
-        tasks().filter(|it| it.unreachable_since.is_none() && it.status.state == TaskState::Running).count();
-    let finished = || instances.iter().filter(|it| it.is_finished && it.is_counted());
-    let current_finished = finished().filter(|it| !state.is_outdated(it)).count();
-    let running = running + finished().count();
-    let has = |wanted| instances.iter().any(|it| state.instance_state(it) == Some(wanted));
+    let InstanceTally { running, finished, .. } = *instances;
     let desired = current.spec.instances as usize;
-    let ready = instances.iter().filter(|it| it.is_counted() && state.serves(it)).count().min(desired);
+    let ready = instances.serving.min(desired);
 
     let backoff = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
     let is_during_deployment =
@@ -86,16 +92,17 @@ fn health<'a>(
     });
     // An app that keeps crashing runs between two crashes.
     let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
-    let is_failing = desired > current_finished
+    let is_failing = desired > finished
         && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
-    let has_failed = (row.has_failed_run || instances.iter().any(|it| it.has_failed))
+    let has_failed = (row.has_failed_run || instances.has_failed)
         && desired > 0
         && current.is_migration()
         && deploying_since.is_none()
-        && !instances.iter().any(|it| it.is_live() || it.is_pending());
+        && !instances.has_live
+        && instances.pending_since.is_none();
     // Nothing replaces it, so other replicas must not hide it.
-    let has_failed = has_failed
-        || !current.is_migration() && deploying_since.is_none() && instances.iter().any(|it| it.has_failed);
+    let has_failed =
+        has_failed || !current.is_migration() && deploying_since.is_none() && instances.has_failed;
     let failure = failure.or(row.last_failure.as_ref().filter(|_| has_failed));
     let status = match () {
         () if unknown_tasks > 0 => AppStatus::Differs,
@@ -103,34 +110,33 @@ fn health<'a>(
         () if is_failing => AppStatus::Failing,
         () if deploying_since.is_some() => AppStatus::Deploying,
         () if desired == 0 && running == 0 => AppStatus::Stopped,
-        () if tasks().any(|task| task.is_healthy() == Some(false)) => AppStatus::Unhealthy,
+        () if instances.has_failed_check => AppStatus::Unhealthy,
         () if running < desired => AppStatus::Pending,
-        () if desired > 0 && current_finished >= desired => AppStatus::Finished,
+        () if desired > 0 && finished >= desired => AppStatus::Finished,
         () => AppStatus::Running,
     };
 
     let backoff_end = row.delay.map(|delay| delay.until()).unwrap_or_default();
-    let pending_since = instances.iter().filter(|it| it.is_pending()).map(|it| it.pending_since).min();
-    let pending_since = pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
+    let pending_since =
+        instances.pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
     let is_short = ready < desired && deploying_since.is_none();
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
-        _ if desired > 0 && current_finished >= desired => (None, None),
+        _ if desired > 0 && finished >= desired => (None, None),
         // The brake names the number of agents that it waits for.
-        _ if !unconfirmed.is_empty() => (None, None),
+        _ if instances.has_unconfirmed => (None, None),
         AppStatus::Failing | AppStatus::Failed => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
-        _ if has(InstanceState::Unhealthy) => (Some(ProblemCode::AppUnhealthy), None),
+        _ if instances.has_unhealthy => (Some(ProblemCode::AppUnhealthy), None),
         _ if pending_since.is_some() && (is_short || deploying_since.is_some()) => {
             (Some(ProblemCode::AppPending), pending_since)
         }
         _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
-        _ if is_short && has(InstanceState::Unreachable) => (Some(ProblemCode::AppUnreachable), None),
+        _ if is_short && instances.has_unreachable => (Some(ProblemCode::AppUnreachable), None),
         _ if is_short => (Some(ProblemCode::AppStarting), None),
         _ => (failure.map(|_| ProblemCode::AppRecovering), None),
     };
-    let not_listening = instances.iter().filter(|it| state.is_not_listening(it, now));
-    let not_listening = not_listening.filter_map(|it| Some(it.task.as_ref()?.id.clone())).collect();
-    let (app, finished) = (&row.id, current_finished);
+    let overdue = instances.awaited_ports.iter().filter(|(_, due_at)| *due_at <= now);
+    let (app, not_listening) = (&row.id, overdue.map(|(task, _)| task.clone()).collect());
     AppHealth { app, status, problem, since, desired, ready, finished, not_listening, unknown_tasks, failure }
 }

@@ -18,6 +18,7 @@ mod error;
 mod flags;
 mod groups;
 mod hosts;
+mod instance_tallies;
 mod jobs;
 mod joins;
 mod key_status;
@@ -68,6 +69,7 @@ pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress,
 pub use error::ServiceError;
 pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 pub use groups::GroupEdit;
+pub use instance_tallies::InstanceTallies;
 pub use jobs::{JobError, NewSchedules, Planned, ScheduleChange};
 pub use joins::{JOIN_TOKEN_TTL, find_unregistered_agent, secret_digest, unregistered_agents};
 pub use key_status::{KeyStatus, key_status};

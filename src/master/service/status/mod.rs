@@ -26,7 +26,8 @@ pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_a
 pub use self::machines::machine_infos;
 pub use self::masters::KnownMaster;
 pub use self::stored_images::LackingBlobs;
-use super::{AppHealth, app_health};
+use super::app_health::health_from_tallies;
+use super::{AppHealth, InstanceTallies};
 use platformd_base::store::View;
 use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
@@ -47,7 +48,8 @@ const AGENT_PROBLEMS_MAX: usize = 20;
 const CLOSED_PORTS_MAX: usize = 20;
 
 /// Computes the status of the whole cluster from its state, as this master sees it now. May take long.
-pub type StatusSource = std::sync::Arc<dyn Fn(&ClusterState) -> ClusterStatus + Send + Sync>;
+pub type StatusSource =
+    std::sync::Arc<dyn Fn(&ClusterState, &mut InstanceTallies) -> ClusterStatus + Send + Sync>;
 
 /// What a master knows besides the state that the caller may see. A standby knows only a part of it.
 pub struct LeaderFacts {
@@ -82,17 +84,23 @@ pub struct LeaderFacts {
 }
 
 /// For a token with a scope, `state` has only that scope. `now` is the time of this master's clock.
-pub fn cluster_status(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> ClusterStatus {
-    status(state, facts, now, EXPLAINED_APPS_MAX).0
+pub fn cluster_status(
+    state: &ClusterState,
+    tallies: &mut InstanceTallies,
+    facts: &LeaderFacts,
+    now: Timestamp,
+) -> ClusterStatus {
+    status(state, tallies, facts, now, EXPLAINED_APPS_MAX).0
 }
 
 /// The number of problems with each code, including the agents and apps that [`cluster_status`] leaves out.
 pub fn problem_counts(
     state: &ClusterState,
+    tallies: &mut InstanceTallies,
     facts: &LeaderFacts,
     now: Timestamp,
 ) -> BTreeMap<ProblemCode, u64> {
-    let (status, left_out) = status(state, facts, now, 0);
+    let (status, left_out) = status(state, tallies, facts, now, 0);
     let mut counts: BTreeMap<ProblemCode, u64> = ProblemCode::ALL.iter().map(|code| (*code, 0)).collect();
     for code in status.problems.iter().map(|problem| problem.code).chain(left_out) {
         *counts.entry(code).or_default() += 1;
@@ -103,6 +111,7 @@ pub fn problem_counts(
 /// Also returns the codes of the agents and apps that are not listed.
 fn status(
     state: &ClusterState,
+    tallies: &mut InstanceTallies,
     facts: &LeaderFacts,
     local_time: Timestamp,
     explained_max: usize,
@@ -113,14 +122,14 @@ fn status(
         apps: state.apps.len(),
         deployments: state.deployments.len(),
         brake: BrakeStatus::of(state),
-        placeholder_cpus: placeholder_cpus(state),
         ..ClusterStatus::default()
     };
     status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
     status.problems.extend(facts.masters.iter().filter_map(KnownMaster::problem));
     let mut left_out = add_agents(&mut status, state, ineligible_agents);
     status.problems.extend(absent_data::problems(state, now));
-    let mut apps = app_health(state, None, now);
+    let mut apps = health_from_tallies(state, tallies, None, now);
+    status.placeholder_cpus = placeholder_cpus(state, tallies);
     for app in &apps {
         status.instances.desired += app.desired;
         status.instances.ready += app.ready;
@@ -149,14 +158,12 @@ fn status(
     (status, left_out)
 }
 
-fn placeholder_cpus(state: &ClusterState) -> Option<f64> {
+fn placeholder_cpus(state: &ClusterState, tallies: &mut InstanceTallies) -> Option<f64> {
     let services = state
         .apps
         .values()
         .filter(|app| state.current(&app.id).is_some_and(|it| it.spec.has_placeholder_cpus()));
-    let tasks = services.flat_map(|app| state.app_instances(&app.id)).filter_map(|row| row.task.as_ref());
-    let counted = tasks.filter(|task| task.is_live() && task.unreachable_since.is_none());
-    counted.map(|task| task.resources.cpus).reduce(Scalar::plus).map(Scalar::to_f64)
+    services.filter_map(|app| tallies.of_app(&app.id).cpus).reduce(Scalar::plus).map(Scalar::to_f64)
 }
 
 /// Returns the codes of the agents that are not listed.
