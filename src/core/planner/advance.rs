@@ -74,6 +74,7 @@ impl StepPlanner<'_> {
             {
                 false
             }
+            (_, Some(app_version)) if self.awaits_starting_dependency(app_version) => false,
             (ActionKind::Scale, Some(app_version)) => self.scale(action, app_version),
             (ActionKind::Restart, Some(app_version)) => self.upgrade(&action.app, app_version),
         }

@@ -36,6 +36,7 @@ mod rollout;
 pub mod scheduled_backups;
 mod secrets;
 mod spread_victims;
+mod starting_dependencies;
 pub mod stored_images;
 mod unhealthy;
 mod unreachable;

@@ -104,3 +104,34 @@ fn replaces_an_app_that_may_end_only_after_a_failure() {
     cluster.settle();
     assert!(cluster.row(&id).is_finished && live(&cluster, "/seed").is_empty());
 }
+
+#[test]
+fn migration_waits_for_an_unchanged_database_that_is_starting() {
+    let migrate = |version| {
+        let [migrate, _] = release(version);
+        migrate.after("/shop/db").with(|spec| spec.upgrade.options.max_attempts = Some(1))
+    };
+    for becomes_healthy in [true, false] {
+        let mut cluster = released();
+        cluster.deploy_together(&[an_app("/shop/db").health_check(), migrate("two")]);
+        cluster.settle();
+        let database = live(&cluster, "/shop/db").remove(0);
+        cluster.report_state(&database, TaskState::Failed);
+        cluster.advance_time(std::time::Duration::from_secs(3600));
+        cluster.deploy(&migrate("three"));
+        for _ in 0..5 {
+            cluster.plan();
+            cluster.place();
+        }
+        cluster.start_unready(&database);
+        cluster.plan();
+        cluster.place();
+        assert_eq!(live(&cluster, "/shop/migrate"), []);
+        if becomes_healthy {
+            cluster.report_health(&database, true);
+        } else {
+            cluster.advance_time(std::time::Duration::from_secs(300));
+        }
+        start(&mut cluster, "/shop/migrate");
+    }
+}
