@@ -190,6 +190,10 @@ impl Plan {
     }
 
     fn add(&mut self, id: AppId, spec: &RunSpec, ours: Option<&RunSpec>) {
+        // The data usually follows between two imports, while the app has no instances.
+        if ours.is_none_or(|ours| ours.instances == 0) && spec.instances > 0 {
+            self.notes.extend(data_note(spec).map(|note| (id.to_string(), note)));
+        }
         let is_pod = spec.pod.is_some();
         let definition = |spec: &RunSpec| {
             if is_pod { pod::definition_json(id.as_str(), spec) } else { definition_json(&id, spec) }
@@ -269,6 +273,16 @@ impl Plan {
         let text = format!("{} of {all} apps and pods cannot be imported; see above", self.refused);
         Err(ExitError::new(exit_code::FAILED, text))
     }
+}
+
+/// What an app lacks at its first start in this cluster.
+fn data_note(spec: &RunSpec) -> Option<String> {
+    let data = spec.data()?;
+    if data.kind.is_volume() {
+        let advice = "import it with 0 instances, and bring the data with 'platformd volumes import'";
+        return Some(format!("its volumes are not copied, so it starts empty unless you {advice}"));
+    }
+    Some(format!("the data in {} is not copied; put it on the agents first", data.host_paths().next()?))
 }
 
 /// Everything in a root group, by id.
@@ -388,6 +402,20 @@ mod tests {
         assert_eq!(changes(plan(json!([app("x")]), json!([app("y")]), "*")), (false, "cmd".to_owned()));
         let (is_new, fields) = changes(plan(json!([app("x")]), json!([]), "*"));
         assert!(is_new && fields.contains("cmd"), "{fields}");
+    }
+
+    #[test]
+    fn says_that_data_is_not_copied() {
+        let persistent = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
+        let of_host = json!({"containerPath": "data", "mode": "RW", "hostPath": "/srv/db"});
+        for volume in [persistent, of_host] {
+            let apps =
+                json!([{"id": "/db", "cmd": "x", "container": {"type": "MESOS", "volumes": [volume]}}]);
+            let warns = |ours| {
+                plan(apps.clone(), ours, "*").notes.iter().any(|(_, note)| note.contains("not copied"))
+            };
+            assert!(warns(json!([])) && !warns(apps.clone()), "{apps}");
+        }
     }
 
     #[test]
