@@ -167,6 +167,7 @@ pub(crate) async fn delete(
     let (has_data, mut to_purge) =
         app_data::announce_deletion(master, &targets.all_apps(), &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
+    volumes::announce_unpurged(master, &to_purge).await?;
     let secrets = group::compose_secrets(master, &projects).await?;
     master.announce();
     targets.confirm("Delete", names, has_data, is_confirmed)?;

@@ -353,6 +353,23 @@ pub(crate) async fn announce_project_deletion(
     Ok(volumes)
 }
 
+/// Names the other volumes of the same apps, such as those that a recovery or a move has replaced.
+pub(crate) async fn announce_unpurged(master: &MasterClient, purged: &[VolumeInfo]) -> Result<(), ExitError> {
+    if purged.is_empty() {
+        return Ok(());
+    }
+    let VolumeList { mut volumes, .. } = http::get(master, "/v1/volumes").await?;
+    volumes
+        .retain(|volume| volume.status.is_restorable() && purged.iter().any(|other| other.app == volume.app));
+    if !volumes.is_empty() {
+        print_note(&format!(
+            "earlier data stays in {}; 'platformd volumes purge' deletes it",
+            name_volumes(&volumes)
+        ));
+    }
+    Ok(())
+}
+
 pub(crate) async fn purge_all(master: &MasterClient, volumes: &[VolumeInfo]) -> Result<(), ExitError> {
     for volumes in volumes.chunks(PURGED_VOLUMES_MAX) {
         purge(master, volumes.iter().map(VolumeInfo::full_name).collect()).await?;
