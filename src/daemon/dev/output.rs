@@ -129,6 +129,8 @@ enum AppStatus {
     /// At least one task runs.
     Running(Option<FirstPort>),
     ScaledToZero,
+    /// All instances have done their work, as a migration does.
+    Finished,
     Pending,
     /// No task runs, and the last one failed.
     Failing,
@@ -150,6 +152,10 @@ impl AppStatus {
                 address: format!("{}:{port}", task.hostname),
                 service_port: service_ports.into_iter().flatten().next().unwrap_or_default(),
             }));
+        }
+        let mut counted = state.app_instances(app).filter(|row| row.is_counted()).peekable();
+        if counted.peek().is_some() && counted.all(|row| row.is_finished && !state.is_outdated(row)) {
+            return Self::Finished;
         }
         let failure = state.apps.get(app).and_then(|row| row.last_failure.as_ref());
         let has_failed = |since: SpecVersion| failure.is_some_and(|failure| failure.version >= since);
@@ -174,6 +180,7 @@ impl AppStatus {
             }
             Self::Running(None) => "is running, without a port".to_owned(),
             Self::ScaledToZero => "is scaled to 0".to_owned(),
+            Self::Finished => "has finished".to_owned(),
             Self::Pending => format!("is pending; to see why: {}", explain_command(app, http)),
             Self::Failing => {
                 format!("is failing; to see its output: platformd logs --previous {app} --url http://{http}")
@@ -185,6 +192,7 @@ impl AppStatus {
         match self {
             Self::Running(_) => "running",
             Self::ScaledToZero => "scaled to 0",
+            Self::Finished => "finished",
             Self::Pending => "pending",
             Self::Failing => "failing",
         }
@@ -309,6 +317,13 @@ mod tests {
         lines.sort();
         let answers = format!("App      /hello answers at http://127.0.0.1:{port}");
         assert_eq!(lines, [answers, "App      /z is scaled to 0".to_owned()]);
+    }
+
+    #[tokio::test]
+    async fn reports_finished_migration() {
+        let migration =
+            an_app("/migrate").with(|spec| spec.completion = Some(crate::domain::Completion::Required));
+        assert_eq!(reported_lines(&[migration], 1).await, ["App      /migrate has finished"]);
     }
 
     #[tokio::test]
