@@ -115,4 +115,6 @@ expect_match "the backup of the lost volume is restored" "*teapot*spoon*" orders
 switch_on "$dead"
 wait_for 120 "the removed machine has stopped its database" has_no_database "$dead"
 wait_for 60 "status names it" status_says "198.51.100.$dead.*removed"
+quietly platformd volumes recover shop --backup latest --yes
+expect_match "a purge names the replaced volumes that stay" "*earlier data stays in*" platformd delete shop --purge --yes --detach
 echo "all checks passed"
