@@ -117,7 +117,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "stored-images" "docs/reference/stored-images.md"
             "volume-rules" "docs/reference/volumes.md"
             "backups-and-moves" "docs/reference/volume-backups.md"
-            "daily-work-details" "docs/reference/daily-work.md"
+            "notification-details" "docs/reference/notifications.md"
             "compose-files" "docs/reference/compose-files.md"
             "cli" "docs/reference/cli.md"
             "compose-keys" "docs/reference/compose.md"
@@ -153,6 +153,7 @@ const INDEX: &str = "docs/README.md";
 
 /// Addresses of earlier releases, and the page that each of them shows now.
 const MOVED: &[(&str, &str)] = &[
+    ("daily-work-details", "daily-work"),
     ("gaps", "limitations"),
     ("http-status", "http-api"),
     ("operations", "maintenance"),
