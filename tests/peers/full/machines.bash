@@ -27,7 +27,8 @@ start_machines() { # start_machines COUNT
     unset DOCKER_HOST XDG_RUNTIME_DIR XDG_CONFIG_HOME http_proxy HTTP_PROXY https_proxy HTTPS_PROXY
     # All processes of a machine end with the one that holds its namespaces.
     holders=()
-    trap 'exec 2>/dev/null; kill -9 "${holders[@]}" || true; stop' EXIT
+    # nsenter stops itself when its program is stopped, and would then never end.
+    trap 'exec 2>/dev/null; kill -9 "${holders[@]}" || true; kill -CONT 0; stop' EXIT
     chmod 755 "$dir"
     mkdir "$dir/bin"
     install -d -o 1000 -g 1000 "$dir/ann"
