@@ -166,7 +166,7 @@ macro_rules! files {
 
 /// Images and other files that the pages show or link to, by path in the repository.
 const FILES: &[(&str, &[u8])] = files! {
-    "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
+    "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png"
     "docs/images/keys.svg" "docs/images/request.svg" "docs/images/upgrade.svg"
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
     "examples/every-agent.json" "examples/notes.json" "examples/web.yaml"

@@ -141,7 +141,7 @@ async fn serves_web_ui_with_strict_policy() {
         ("/ui/docs/?q=volumes", "text/html"),
         ("/ui/docs/upgrades", "text/html"),
         ("/ui/docs/style.css", "text/css"),
-        ("/ui/docs/placements.svg", "image/svg+xml"),
+        ("/ui/docs/images/upgrade.svg", "image/svg+xml"),
         ("/ui/docs/examples/hello.json", "text/plain"),
     ];
     for (uri, media_type) in files {
