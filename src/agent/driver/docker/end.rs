@@ -16,13 +16,21 @@ use super::{
 use crate::driver::{DriverError, Ended, TaskHandle};
 use platformd_core::domain::{Exit, Timestamp};
 
-/// The engine may report an out-of-memory kill shortly after the end of the container.
-const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);
+/// A busy engine may report an out-of-memory kill after the end of the container, and then only as an event.
+const OOM_EVENT_DELAY: Duration = Duration::from_secs(1);
 /// Exit status after KILL, which is the signal that the kernel sends for lack of memory.
 const KILLED: i64 = 128 + 9;
 /// How long before the end of a container the engine may have sent KILL.
 const KILL_EVENT_SECONDS_MAX: i64 = 2;
 const INIT_HINT: &str = r#"; if the image must run as process 1, add {"key": "init", "value": "false"} to container.docker.parameters"#;
+
+/// Who has sent KILL to a container.
+enum Killer {
+    /// After a grace period, or for `docker kill`.
+    Engine,
+    /// For lack of memory.
+    Kernel,
+}
 
 impl DockerDriver {
     /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
@@ -80,12 +88,15 @@ impl DockerDriver {
     async fn describe_end(&self, handle: &TaskHandle, found: ContainerInfo) -> Ended {
         let mut state = found.inspect.state.unwrap_or_default();
         if state.exit_code == Some(KILLED) && state.oom_killed != Some(true) {
-            let _no_other_cause = timeout(OOM_EVENT_DELAY, self.killed_by_engine(&found.id, &state)).await;
+            let killer = timeout(OOM_EVENT_DELAY, self.find_killer(&found.id, &state)).await;
             if let Ok(ContainerInfo {
                 inspect: ContainerInspectResponse { state: Some(later), .. }, ..
             }) = self.find(handle).await
             {
                 state = later;
+            }
+            if matches!(killer, Ok(Killer::Kernel)) {
+                state.oom_killed = Some(true);
             }
         }
         let last_stderr_line = match state.exit_code {
@@ -100,22 +111,24 @@ impl DockerDriver {
         ended
     }
 
-    /// Completes only if the engine has sent KILL itself, as after a grace period or for `docker kill`.
-    async fn killed_by_engine(&self, id: &str, state: &ContainerState) {
+    /// Completes only if an event of the engine tells.
+    async fn find_killer(&self, id: &str, state: &ContainerState) -> Killer {
         let ended_at = state.finished_at.as_deref().and_then(Timestamp::parse);
         if let Some((docker, ended_at)) = self.engine.docker().ok().zip(ended_at) {
             let since = (ended_at.as_millis() / 1000 - KILL_EVENT_SECONDS_MAX).to_string();
-            let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
+            let filters = [("container", vec![id])].into();
             let options = EventsOptionsBuilder::default().since(&since).filters(&filters).build();
             let mut events = docker.events(Some(options));
             while let Some(Ok(event)) = events.next().await {
                 let attributes = event.actor.and_then(|actor| actor.attributes).unwrap_or_default();
-                if attributes.get("signal").is_some_and(|signal| signal == "9") {
-                    return;
+                match (event.action.as_deref(), attributes.get("signal").map(String::as_str)) {
+                    (Some("kill"), Some("9")) => return Killer::Engine,
+                    (Some("oom"), _) => return Killer::Kernel,
+                    _ => {}
                 }
             }
         }
-        std::future::pending::<()>().await;
+        std::future::pending().await
     }
 }
 
