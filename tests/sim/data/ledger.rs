@@ -1,9 +1,10 @@
 //! Lets the tasks write to their volumes, and checks that no write is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use platformd::domain::{InstanceId, Process, TaskId, TaskLaunch};
 use platformd::state::{BackupSubject, ClusterState};
 
