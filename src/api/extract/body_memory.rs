@@ -44,8 +44,6 @@ impl Usage {
     }
 }
 
-impl BodyMemory {}
-
 /// The body was discarded to free memory for other requests.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Evicted;
