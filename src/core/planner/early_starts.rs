@@ -35,6 +35,7 @@ impl StepPlanner<'_> {
             if live >= spec.instances as usize
                 || old.iter().any(|row| row.is_live() || row.is_pending())
                 || !self.are_dependencies_met(current, &remaining)
+                || self.awaits_starting_dependency(current)
             {
                 continue;
             }

@@ -1,5 +1,8 @@
 //! Apps whose instances end by themselves.
 
+use std::time::Duration;
+
+use crate::domain::run_spec::lifecycle::RestartPolicy;
 use crate::domain::{AppId, Completion, InstanceId, Level, TaskState};
 use crate::state::Command;
 use crate::testkit::{AppBuilder, TestCluster, an_app};
@@ -28,7 +31,7 @@ fn live(cluster: &TestCluster, app: &str) -> Vec<InstanceId> {
 fn start(cluster: &mut TestCluster, app: &str) -> InstanceId {
     let before = live(cluster, app);
     for _ in 0..10 {
-        cluster.advance_time(std::time::Duration::from_secs(2));
+        cluster.advance_time(Duration::from_secs(2));
         cluster.plan();
         cluster.place();
         if let Some(id) = live(cluster, app).into_iter().find(|id| !before.contains(id)) {
@@ -61,7 +64,7 @@ fn upgrades_dependent_app_only_after_the_exit() {
     let old = live(&cluster, "/shop/web");
     cluster.deploy_together(&release("two"));
     let migration = start(&mut cluster, "/shop/migrate");
-    cluster.advance_time(std::time::Duration::from_secs(60));
+    cluster.advance_time(Duration::from_secs(60));
     assert_eq!((cluster.plan(), live(&cluster, "/shop/web")), (0, old.clone()));
     cluster.report_state(&migration, TaskState::Finished);
     cluster.settle();
@@ -100,38 +103,89 @@ fn replaces_an_app_that_may_end_only_after_a_failure() {
     cluster.report_state(&id, TaskState::Failed);
     assert_eq!(start(&mut cluster, "/seed"), id);
     cluster.report_state(&id, TaskState::Finished);
-    cluster.advance_time(std::time::Duration::from_secs(3600));
+    cluster.advance_time(Duration::from_secs(3600));
     cluster.settle();
     assert!(cluster.row(&id).is_finished && live(&cluster, "/seed").is_empty());
 }
 
-#[test]
-fn migration_waits_for_an_unchanged_database_that_is_starting() {
-    let migrate = |version| {
-        let [migrate, _] = release(version);
-        migrate.after("/shop/db").with(|spec| spec.upgrade.options.max_attempts = Some(1))
-    };
-    for becomes_healthy in [true, false] {
-        let mut cluster = released();
-        cluster.deploy_together(&[an_app("/shop/db").health_check(), migrate("two")]);
-        cluster.settle();
-        let database = live(&cluster, "/shop/db").remove(0);
-        cluster.report_state(&database, TaskState::Failed);
-        cluster.advance_time(std::time::Duration::from_secs(3600));
-        cluster.deploy(&migrate("three"));
-        for _ in 0..5 {
-            cluster.plan();
-            cluster.place();
-        }
-        cluster.start_unready(&database);
+const DATABASE: &str = "/shop/data/db";
+
+fn migration(dependency: &str) -> AppBuilder {
+    an_app("/shop/task").after(dependency).with(|spec| {
+        spec.completion = Some(Completion::Required);
+        spec.upgrade.options.max_attempts = Some(1);
+    })
+}
+
+fn seed(restart: &str, timeout_seconds: Option<u64>) -> AppBuilder {
+    an_app("/shop/task").after(DATABASE).with(|spec| {
+        spec.lifecycle.restart = RestartPolicy::parse(restart);
+        let timeout = timeout_seconds.map(|seconds| (DATABASE.to_owned(), Duration::from_secs(seconds)));
+        spec.lifecycle.dependency_timeouts.extend(timeout);
+    })
+}
+
+/// Deploys `/shop/task` while its unchanged database starts again. Returns the instance of the database.
+fn deploy_during_restart(task: impl Fn() -> AppBuilder, is_upgrade: bool) -> (TestCluster, InstanceId) {
+    let mut cluster = released();
+    let mut apps = vec![an_app(DATABASE).health_check(), an_app("/shop/pooler").after(DATABASE)];
+    apps.extend(is_upgrade.then(|| task().cmd("one")));
+    cluster.deploy_together(&apps);
+    cluster.settle();
+    for id in live(&cluster, "/shop/task") {
+        cluster.report_state(&id, TaskState::Finished);
+    }
+    cluster.settle();
+    let database = live(&cluster, DATABASE).remove(0);
+    cluster.report_state(&database, TaskState::Failed);
+    cluster.advance_time(Duration::from_secs(3600));
+    cluster.deploy(&task().cmd("two"));
+    for _ in 0..5 {
         cluster.plan();
         cluster.place();
-        assert_eq!(live(&cluster, "/shop/migrate"), []);
+    }
+    cluster.start_unready(&database);
+    cluster.plan();
+    cluster.place();
+    (cluster, database)
+}
+
+fn assert_waits_for_database(task: impl Fn() -> AppBuilder, seconds_max: u64) {
+    for (is_upgrade, becomes_healthy) in [(false, true), (false, false), (true, true), (true, false)] {
+        let (mut cluster, database) = deploy_during_restart(&task, is_upgrade);
+        assert_eq!(live(&cluster, "/shop/task"), []);
         if becomes_healthy {
             cluster.report_health(&database, true);
         } else {
-            cluster.advance_time(std::time::Duration::from_secs(300));
+            cluster.advance_time(Duration::from_secs(seconds_max));
         }
-        start(&mut cluster, "/shop/migrate");
+        start(&mut cluster, "/shop/task");
     }
+}
+
+#[test]
+fn migration_waits_for_an_unchanged_database_that_is_starting() {
+    assert_waits_for_database(|| migration(DATABASE), 300);
+}
+
+#[test]
+fn migration_waits_for_a_database_behind_a_pooler() {
+    assert_waits_for_database(|| migration("/shop/pooler"), 300);
+}
+
+#[test]
+fn migration_waits_for_a_database_in_a_group() {
+    assert_waits_for_database(|| migration("/shop/data"), 300);
+}
+
+#[test]
+fn seed_waits_for_an_unchanged_database_until_its_timeout() {
+    assert_waits_for_database(|| seed("no", None), 300);
+    assert_waits_for_database(|| seed("on-failure:2", Some(30)), 30);
+}
+
+#[test]
+fn app_with_unlimited_retries_does_not_wait_for_an_unchanged_database() {
+    let (cluster, _) = deploy_during_restart(|| seed("on-failure", None), false);
+    assert_eq!(live(&cluster, "/shop/task").len(), 1);
 }
