@@ -258,6 +258,9 @@ fn notes(
         brake_note(state, app).map(|message| Note::new(NoteCode::Brake, message)).into_iter().chain(checks),
     );
     notes.extend(failures::service_down(state, app, now));
+    if let Some(message) = state.describe_awaited_dependency(app, now) {
+        notes.push(Note::new(NoteCode::DependencyStarting, message));
+    }
     notes
         .extend(state.describe_long_work(app, now).map(|message| Note::new(NoteCode::LongDataWork, message)));
     if instances().any(|row| row.is_pending() && waited(row) >= PENDING_NOTE_DELAY) {

@@ -191,6 +191,8 @@ pub enum NoteCode {
     ServiceDown,
     /// A migration or a start that no deadline stops takes long.
     LongDataWork,
+    /// An app with limited attempts waits for a dependency that the deployment does not change.
+    DependencyStarting,
     /// Sent by another release.
     #[default]
     #[serde(other)]

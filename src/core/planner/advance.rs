@@ -80,6 +80,14 @@ impl StepPlanner<'_> {
         }
     }
 
+    pub(super) fn awaits_starting_dependency(&mut self, dependent: &AppVersion) -> bool {
+        let Some((_, until)) = self.state.awaited_dependency(self.deployment, dependent, self.now) else {
+            return false;
+        };
+        self.check_again_at(until);
+        true
+    }
+
     pub(super) fn decommission(
         &mut self,
         app: &AppId,

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::advance::{StepPlanner, count};
-use super::migrations::remaining_apps;
 use super::rollout::rollout_counts;
 use crate::domain::group::enclosing_groups;
 use crate::domain::{Action, ActionKind, AppId, AppVersion, ROOT_GROUP};
@@ -24,7 +23,7 @@ impl StepPlanner<'_> {
         if !steps().skip(1).flat_map(|step| &step.actions).any(has_timeouts) {
             return;
         }
-        let remaining: BTreeSet<&AppId> = remaining_apps(deployment).collect();
+        let remaining: BTreeSet<&AppId> = deployment.remaining_apps().collect();
         // An app that is being removed may have what a later one needs.
         let open = steps().take_while(|step| step.actions.iter().all(|it| it.kind != ActionKind::Stop));
         for action in open.skip(1).flat_map(|step| &step.actions) {

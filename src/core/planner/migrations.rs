@@ -4,17 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Edit;
 use crate::domain::group::is_in_group;
-use crate::domain::{ActionKind, AppId, AppVersion};
+use crate::domain::{AppId, AppVersion};
 use crate::state::{ClusterState, DeploymentRow};
-
-/// The apps of the steps that are not finished, in their order. Those that are only deleted do not count.
-pub(super) fn remaining_apps(deployment: &DeploymentRow) -> impl Iterator<Item = &AppId> {
-    let steps = deployment.plan.steps.iter().skip(deployment.steps_done as usize);
-    steps
-        .flat_map(|step| &step.actions)
-        .filter(|action| action.kind != ActionKind::Stop)
-        .map(|action| &action.app)
-}
 
 /// Why the current configuration of an app gets no further attempt.
 pub(super) fn final_failure(state: &ClusterState, app: &AppId) -> Option<String> {
@@ -50,11 +41,11 @@ pub(super) fn blocked_apps<'a>(
                 .is_some_and(|it| it.spec.max_attempts().is_some() || final_failure(state, app).is_some())
     };
     let (mut next, mut blocked) =
-        (Vec::from_iter(remaining_apps(failed).filter(is_given_up)), BTreeSet::new());
+        (Vec::from_iter(failed.remaining_apps().filter(is_given_up)), BTreeSet::new());
     while let Some(awaited) = next.pop() {
         let is_awaited = |id: &String| id == awaited.as_str() || is_in_group(awaited.as_str(), id);
         // The chain may lead through unchanged apps of the project.
-        for app in remaining_apps(failed).chain(state.apps_in_group(awaited.parent())) {
+        for app in failed.remaining_apps().chain(state.apps_in_group(awaited.parent())) {
             // An app that is not blocked itself has started, which is all that a dependency with a timeout needs.
             let needs_more = |it: &AppVersion| {
                 blocked.contains(awaited)
@@ -69,7 +60,7 @@ pub(super) fn blocked_apps<'a>(
             }
         }
     }
-    remaining_apps(failed).filter(|app| blocked.contains(app)).collect()
+    failed.remaining_apps().filter(|app| blocked.contains(app)).collect()
 }
 
 /// The failed migrations and other apps that run again with these edits: those that are deployed again, and those for which an app waits

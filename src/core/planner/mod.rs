@@ -36,7 +36,6 @@ mod rollout;
 pub mod scheduled_backups;
 mod secrets;
 mod spread_victims;
-mod starting_dependencies;
 pub mod stored_images;
 mod unhealthy;
 mod unreachable;

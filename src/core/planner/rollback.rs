@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Intent;
 use super::advance::advance;
-use super::migrations::{final_failure, remaining_apps};
+use super::migrations::final_failure;
 use super::restore::roll_back;
 use super::rollout::rollout_counts;
 use super::unready::{health_failure, unready_reason};
@@ -52,7 +52,8 @@ pub fn advance_deployments(
         };
         let mut deadline = None;
         // A migration also fails at its first deployment, which is no upgrade.
-        let mut rollback = remaining_apps(deployment)
+        let mut rollback = deployment
+            .remaining_apps()
             .filter(|_| !deployment.is_rollback)
             .find_map(|app| roll_back(state, deployment, app, &final_failure(state, app)?, ids, now));
         for app in deployment.plan.upgraded_apps() {
@@ -219,7 +220,7 @@ fn failures_of_version(
 fn is_behind_data_work(state: &ClusterState, rollout: &Rollout, app: &AppId) -> bool {
     state.deployments.get(&rollout.deployment).is_some_and(|deployment| {
         let mut versions = deployment.actions().filter_map(|action| state.current(&action.app));
-        remaining_apps(deployment).all(|other| other != app)
+        deployment.remaining_apps().all(|other| other != app)
             && versions.any(|it| it.spec.upgrade.options.waits_for_data_work())
     })
 }

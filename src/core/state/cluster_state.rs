@@ -31,9 +31,9 @@ use super::table::Table;
 use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
-    Action, AgentId, AppId, AppVersion, ClusterId, Completion, DeploymentId, Goal, GroupSettings, InstanceId,
-    JobId, Level, PinnedImages, PortRanges, ProjectDirectories, Quota, RolloutPhase, RoutedPort, RunSpec,
-    SpecVersion, Step, TaskId, TaskState, Timestamp, TrafficMode,
+    Action, ActionKind, AgentId, AppId, AppVersion, ClusterId, Completion, DeploymentId, Goal, GroupSettings,
+    InstanceId, JobId, Level, PinnedImages, PortRanges, ProjectDirectories, Quota, RolloutPhase, RoutedPort,
+    RunSpec, SpecVersion, Step, TaskId, TaskState, Timestamp, TrafficMode,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -493,6 +493,15 @@ impl ClusterState {
 impl DeploymentRow {
     pub fn actions(&self) -> impl Iterator<Item = &Action> {
         self.plan.steps.iter().flat_map(|step| &step.actions)
+    }
+
+    /// The apps of the steps that are not finished, in their order. Those that are only deleted do not count.
+    pub fn remaining_apps(&self) -> impl Iterator<Item = &AppId> {
+        let steps = self.plan.steps.iter().skip(self.steps_done as usize);
+        steps
+            .flat_map(|step| &step.actions)
+            .filter(|action| action.kind != ActionKind::Stop)
+            .map(|action| &action.app)
     }
 
     pub fn touches(&self, app: &AppId) -> bool {

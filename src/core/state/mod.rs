@@ -48,6 +48,7 @@ mod sealed;
 mod secrets;
 mod settings;
 mod started_times;
+mod starting_dependencies;
 mod stored_images;
 pub mod table;
 mod tokens;

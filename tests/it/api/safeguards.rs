@@ -323,6 +323,22 @@ async fn migration_gets_the_attempts_that_it_asks_for() {
 }
 
 #[tokio::test]
+async fn migration_says_which_database_it_waits_for() {
+    let pooler = with(app("pooler", "1", json!({})), "dependencies", json!(["db"]));
+    let release = |tag| [db("1"), pooler.clone(), with(migrate(tag), "dependencies", json!(["pooler"]))];
+    let shop = Shop::running(&release("1")).await;
+    shop.report("db", TaskState::Failed, Vec::new());
+    shop.start("db");
+    shop.deploy(&release("2")).await;
+    shop.run(&["db", "migrate"]);
+    assert_eq!(shop.task("migrate"), None);
+    expect_part(shop.progress("migrate").await, "dependency_starting");
+    expect_part(shop.0.get("/v2/apps/shop/migrate/explain").await.json(), "The app waits for /shop/db,");
+    shop.wait(300, &["db", "migrate"]);
+    assert!(shop.task("migrate").is_some(), "{}", shop.failures());
+}
+
+#[tokio::test]
 async fn long_migration_is_neither_stopped_nor_started_twice() {
     let shop = Shop::running(&[db("1"), migrate("1")]).await;
     shop.deploy(&[db("2"), migrate("2")]).await;

@@ -189,3 +189,15 @@ fn app_with_unlimited_retries_does_not_wait_for_an_unchanged_database() {
     let (cluster, _) = deploy_during_restart(|| seed("on-failure", None), false);
     assert_eq!(live(&cluster, "/shop/task").len(), 1);
 }
+
+#[test]
+fn names_the_awaited_database_unless_it_may_be_in_another_scope() {
+    let task = AppId::parse("/shop/task").unwrap();
+    for (dependency, name) in [(DATABASE, DATABASE), ("/shop/pooler", "an indirect dependency")] {
+        let (mut cluster, database) = deploy_during_restart(|| migration(dependency), true);
+        let text = cluster.state.describe_awaited_dependency(&task, cluster.now()).unwrap();
+        assert!(text.starts_with(&format!("waits for {name}, which")), "{text}");
+        cluster.report_health(&database, true);
+        assert_eq!(cluster.state.describe_awaited_dependency(&task, cluster.now()), None);
+    }
+}

@@ -121,6 +121,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         not_in_restored_state(state, app),
         paused(state, app),
         earlier_step(state, app),
+        state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
         relocating_instances(live),
         outdated(state, live),
         failing_checks(state, live).map(|checks| checks.message),
