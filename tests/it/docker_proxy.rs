@@ -15,6 +15,7 @@ pub type Call = (&'static str, &'static str);
 
 pub const CREATE: Call = ("POST", "/containers/create");
 pub const START: Call = ("POST", "/start");
+pub const WAIT: Call = ("POST", "/wait");
 pub const STOP: Call = ("POST", "/stop");
 pub const REMOVE: Call = ("DELETE", "");
 
@@ -56,9 +57,14 @@ impl DockerProxy {
                 if serving.is_stopped.load(Ordering::SeqCst) {
                     return;
                 }
-                let (client, serving) = (client.unwrap(), Arc::clone(&serving));
-                // Fails if the client or the engine closes the connection.
-                std::thread::spawn(move || serving.serve(client).unwrap_or_default());
+                let (mut client, serving) = (client.unwrap(), Arc::clone(&serving));
+                // In this thread, which `drop` waits for, so that no connection outlives the proxy.
+                serving.streams.lock().unwrap().push(client.try_clone().unwrap());
+                std::thread::spawn(move || {
+                    // Both fail if the client or the engine has closed the connection.
+                    let _ = serving.serve(&mut client);
+                    let _ = client.shutdown(Shutdown::Both);
+                });
             }
         });
         Self { path, shared, listening: Some(listening) }
@@ -104,17 +110,17 @@ impl Drop for DockerProxy {
 
 impl Shared {
     /// Serves one connection. The agent opens a new one for each call.
-    fn serve(&self, mut client: UnixStream) -> std::io::Result<()> {
-        let request = read_head(&mut client)?;
+    fn serve(&self, client: &mut UnixStream) -> std::io::Result<()> {
+        let request = read_head(client)?;
         self.requests.lock().unwrap().push(request.clone());
         let action = self.action.lock().unwrap().take_if(|(call, _)| is_call(&request, *call));
         action.into_iter().for_each(|(_, action)| action());
         let fault = self.take_fault(&request);
-        if fault == Some(Fault::NotReceived) {
+        if fault == Some(Fault::NotReceived) || self.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
         }
         let mut engine = UnixStream::connect(image::socket())?;
-        self.streams.lock().unwrap().extend([client.try_clone()?, engine.try_clone()?]);
+        self.streams.lock().unwrap().push(engine.try_clone()?);
         engine.write_all(&request)?;
         let (mut upload, mut to_engine) = (client.try_clone()?, engine.try_clone()?);
         std::thread::spawn(move || {
@@ -122,7 +128,7 @@ impl Shared {
             let _ = to_engine.shutdown(Shutdown::Both);
         });
         match fault {
-            None => drop(std::io::copy(&mut engine, &mut client)),
+            None => drop(std::io::copy(&mut engine, client)),
             Some(fault) => {
                 read_head(&mut engine)?;
                 if fault == Fault::FalseError {
@@ -132,7 +138,7 @@ impl Shared {
                 }
             }
         }
-        client.shutdown(Shutdown::Both)
+        Ok(())
     }
 
     fn take_fault(&self, request: &[u8]) -> Option<Fault> {

@@ -7,7 +7,7 @@ use platformd::testkit::image::{TestImage, docker};
 use serde_json::json;
 
 use super::harness::{Cluster, apply, eventually, get, http};
-use crate::docker_proxy::DockerProxy;
+use crate::docker_proxy::{DockerProxy, WAIT};
 
 /// Shorter than the timeout of the Docker engine for an unresponsive registry, which is 25 s.
 const PULL_TIMEOUT_MIN: Duration = Duration::from_secs(20);
@@ -217,8 +217,11 @@ fn restarts_containers_without_backoff_after_restart_of_docker_engine() {
     let before = cluster.running("/interrupted", 1);
     let container = format!("pd-{}", before[0]["id"].as_str().unwrap());
 
+    // This outage is far shorter than a real one, and could fit between two inspections.
+    eventually("the agent waits for the container", || (proxy.count(WAIT) > 0).then_some(()));
     drop(proxy);
     docker(&["kill", &container]).unwrap();
+    docker(&["wait", &container]).unwrap();
     let _proxy = DockerProxy::start(socket);
     eventually("another task runs", || {
         let app = get(&api, "/v2/apps/interrupted")?.json();
