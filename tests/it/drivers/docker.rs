@@ -1,5 +1,7 @@
 //! Tests of the Docker driver with a real engine. Without one, they are skipped, except on CI.
 
+mod outages;
+
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -443,38 +445,6 @@ async fn concurrent_starts_ask_once_for_the_settings_of_the_engine() {
     let launches = [(); 4].map(|()| runtime.launch("sleep 600"));
     futures_util::future::join_all(launches.iter().map(|launch| start(&driver, launch))).await;
     assert_eq!(proxy.count(info) - earlier, 1);
-}
-
-#[tokio::test]
-async fn keeps_waiting_for_task_during_docker_outage() {
-    let Some(runtime) = runtime().await else { return };
-    let (proxy, driver) = runtime.connect_through_proxy().await;
-    let handle = start(&driver, &runtime.launch("sleep 600")).await;
-    let waiting = platformd::env::spawn({
-        let (driver, handle) = (driver.clone(), handle.clone());
-        async move { driver.wait(&handle).await }
-    });
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let socket = proxy.path().to_owned();
-    drop(proxy);
-    let unavailable = within(driver.list()).await;
-    assert!(
-        matches!(unavailable, Err(DriverError::Unavailable { driver_name: "docker", .. })),
-        "{unavailable:?}"
-    );
-    docker(&["kill", "--signal", "TERM", container_id(&handle)]).unwrap();
-    assert!(!waiting.is_finished(), "the end cannot be seen yet");
-    let _proxy = DockerProxy::start(socket);
-    let ended = within(waiting).await.unwrap();
-    if docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true" {
-        assert_eq!(ended.unwrap().exit.code, Some(143));
-    } else {
-        assert!(
-            matches!(ended, Err(DriverError::Interrupted(_))),
-            "an engine ends its containers: {ended:?}"
-        );
-    }
-    clean_up(&driver, &handle).await;
 }
 
 #[tokio::test]

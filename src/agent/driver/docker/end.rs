@@ -38,9 +38,12 @@ impl DockerDriver {
         let (mut delay, mut last_client) = (RETRY_DELAY, Instant::now());
         // During its shutdown, the engine refuses connections before it stops its containers.
         let (mut was_running, mut was_down) = (false, false);
+        // The engine may stop before the first inspection. A container of an earlier agent may have finished long before.
+        let was_started_here = self.started.lock().contains(&handle.task);
         loop {
             let result = match self.find(handle).await {
                 Ok(found) if has_ended(&found.inspect) => {
+                    self.started.lock().remove(&handle.task);
                     let labels = found.inspect.config.as_ref().and_then(|config| config.labels.as_ref());
                     let is_in_project = labels
                         .is_some_and(|labels| labels.contains_key(super::project_network::LABEL_NETWORK));
@@ -69,7 +72,7 @@ impl DockerDriver {
                 }
                 Ok(_) | Err(DriverError::Missing) => return Err(DriverError::Missing),
                 Err(DriverError::Unavailable { reason, had_no_effect, .. }) => {
-                    was_down |= was_running && had_no_effect;
+                    was_down |= (was_running || was_started_here) && had_no_effect;
                     Err(CallError::NoResponse(reason))
                 }
                 Err(other) => return Err(other),

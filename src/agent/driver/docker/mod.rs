@@ -35,6 +35,7 @@ pub mod socket;
 mod stall;
 mod start;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ use std::time::Duration;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ImageConfig};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -138,6 +140,8 @@ pub struct DockerDriver {
     host_mounts: RwLock<()>,
     images: Arc<Images>,
     kill_deadlines: KillDeadlines,
+    /// Tasks that this driver has started, and whose end it has not seen.
+    started: Mutex<BTreeSet<TaskId>>,
     info: CachedInfo,
     may_have_networks: MayHaveNetworks,
 }
@@ -182,6 +186,7 @@ impl DockerDriver {
             starts: Semaphore::new(STARTS_PER_PROCESSOR * processors),
             host_mounts: RwLock::default(),
             kill_deadlines: KillDeadlines::default(),
+            started: Mutex::default(),
             info: CachedInfo::default(),
             may_have_networks: MayHaveNetworks::default(),
         })
@@ -286,7 +291,10 @@ impl DockerDriver {
     ) -> Result<(), DriverError> {
         let (id, task) = (&created.id, &launch.task);
         let reason = match self.prepare_and_start(created, launch).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                self.started.lock().insert(task.clone());
+                return Ok(());
+            }
             Err(CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason)) => {
                 reason
             }
@@ -296,6 +304,9 @@ impl DockerDriver {
         match self.engine.inspect(id).await {
             Ok(found) if has_run(&found.inspect) => {
                 tracing::warn!(%task, reason, "container runs although the engine reported a failed start");
+                if !has_ended(&found.inspect) {
+                    self.started.lock().insert(task.clone());
+                }
                 Ok(())
             }
             Err(CallError::NotFound(_)) => Err(start::start_error(&reason, &container.image)),
@@ -393,6 +404,7 @@ impl DockerDriver {
             Err(error) => return Err(error),
         }
         self.kill_deadlines.remove(&handle.task);
+        self.started.lock().remove(&handle.task);
         self.images.volumes.on_task_removed(&handle.task).await;
         self.images.on_container_removed();
         self.remove_unused_networks().await;

@@ -1,0 +1,103 @@
+//! Containers that end while the engine is unavailable.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use platformd::agent::driver::{DriverError, Ended, TaskDriver, TaskHandle};
+use platformd::testkit::image::docker;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{container_id, runtime};
+use crate::docker_proxy::{DockerProxy, WAIT};
+use crate::drivers::suite::{TestRuntime as _, clean_up, start, wait_for_end, within};
+
+/// Returns only when the engine shows the container as ended.
+fn kill(handle: &TaskHandle) {
+    docker(&["kill", container_id(handle)]).unwrap();
+    docker(&["wait", container_id(handle)]).unwrap();
+}
+
+fn assert_interrupted(ended: Result<Ended, DriverError>) {
+    if docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true" {
+        assert_eq!(ended.unwrap().exit.code, Some(137));
+    } else {
+        assert!(
+            matches!(ended, Err(DriverError::Interrupted(_))),
+            "an engine ends its containers: {ended:?}"
+        );
+    }
+}
+
+/// The wait begins after the engine has stopped, and after `during_outage`.
+async fn wait_across_outage(
+    (proxy, driver): (DockerProxy, Arc<dyn TaskDriver>),
+    handle: &TaskHandle,
+    during_outage: impl FnOnce(),
+) -> Result<Ended, DriverError> {
+    let socket = proxy.path().to_owned();
+    drop(proxy);
+    during_outage();
+    let mut waiting = driver.wait(handle);
+    let early = timeout(Duration::from_millis(100), &mut waiting).await;
+    assert!(early.is_err(), "the end cannot be seen yet: {early:?}");
+    let _proxy = DockerProxy::start(socket);
+    within(waiting).await
+}
+
+#[tokio::test]
+async fn keeps_waiting_for_task_during_docker_outage() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let handle = start(&driver, &runtime.launch("sleep 600")).await;
+    // The engine stops with a call that it has accepted, but not begun.
+    let (accept, accepted) = oneshot::channel();
+    let (resume, held) = mpsc::channel::<()>();
+    proxy.before(WAIT, move || {
+        accept.send(()).unwrap();
+        held.recv().unwrap_or_default();
+    });
+    let waiting = platformd::env::spawn({
+        let (driver, handle) = (driver.clone(), handle.clone());
+        async move { driver.wait(&handle).await }
+    });
+    within(accepted).await.unwrap();
+    let socket = proxy.path().to_owned();
+    drop(proxy);
+    drop(resume);
+    let unavailable = within(driver.list()).await;
+    assert!(
+        matches!(unavailable, Err(DriverError::Unavailable { driver_name: "docker", .. })),
+        "{unavailable:?}"
+    );
+    kill(&handle);
+    assert!(!waiting.is_finished(), "the end cannot be seen yet");
+    let _proxy = DockerProxy::start(socket);
+    assert_interrupted(within(waiting).await.unwrap());
+    clean_up(&driver, &handle).await;
+}
+
+#[tokio::test]
+async fn outage_right_after_the_start_interrupts_the_task() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let handle = start(&driver, &runtime.launch("sleep 600")).await;
+    assert_interrupted(wait_across_outage((proxy, driver), &handle, || kill(&handle)).await);
+}
+
+/// An interrupted job would run a second time.
+#[tokio::test]
+async fn task_that_finished_before_the_outage_stays_finished() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let launch = runtime.launch("exit 0");
+    let handle = start(&driver, &launch).await;
+    wait_for_end(&driver, &handle).await;
+    let ended = wait_across_outage((proxy, driver), &handle, || ()).await;
+    assert_eq!(ended.unwrap().exit.code, Some(0));
+
+    let (proxy, restarted) = runtime.connect_through_proxy().await;
+    assert_eq!(start(&restarted, &launch).await, handle);
+    let ended = wait_across_outage((proxy, restarted), &handle, || ()).await;
+    assert_eq!(ended.unwrap().exit.code, Some(0), "after a restart of the agent");
+}
