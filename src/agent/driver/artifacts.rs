@@ -387,7 +387,9 @@ mod tests {
         };
         let sandbox =
             test_fetcher.fetch("a", vec![script, artifact(format!("{url}/notes.txt"))]).await.unwrap();
-        assert!(Command::new(sandbox.join("bin/run")).status().unwrap().success());
+        // The script cannot be executed while a fork of another test still has it open for writing.
+        assert_eq!(fs::read(sandbox.join("bin/run")).unwrap(), b"#!/bin/sh\nexit 0\n");
+        assert_eq!(fs::metadata(sandbox.join("bin/run")).unwrap().permissions().mode() & 0o777, 0o755);
         assert_eq!(fs::metadata(sandbox.join("notes.txt")).unwrap().permissions().mode() & 0o777, 0o644);
     }
 
