@@ -22,6 +22,9 @@ pub use ports::{free_addresses, task_ports};
 /// Enough for debug builds on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+/// Well below [`DEADLINE`], so that [`eventually`] can repeat a request that gets no response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Lines of a daemon's output that a failed test prints.
 const OUTPUT_LINES_MAX: usize = 60;
 
@@ -72,13 +75,27 @@ pub fn http(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<Response> {
-    let text = exchange(address, method, path, headers, body);
+    http_within(RESPONSE_TIMEOUT, address, method, path, headers, body).ok()
+}
+
+/// For a server that may hold the request for `timeout`. The error says why there was no response.
+pub fn http_within(
+    timeout: Duration,
+    address: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> std::io::Result<Response> {
+    let text = exchange(timeout, address, method, path, headers, body);
     let outcome = text.as_ref().map_or_else(ToString::to_string, |text| text.chars().take(4_000).collect());
     LAST_EXCHANGE.set(format!("last request: {method} {address}{path}\n{outcome}"));
-    parse_response(&text.ok()?)
+    let text = text?;
+    parse_response(&text).ok_or_else(|| std::io::Error::other(format!("not a response: {text:?}")))
 }
 
 fn exchange(
+    timeout: Duration,
     address: &str,
     method: &str,
     path: &str,
@@ -87,7 +104,7 @@ fn exchange(
 ) -> std::io::Result<String> {
     let to = address.to_socket_addrs()?.find(SocketAddr::is_ipv4).ok_or(std::io::ErrorKind::NotFound)?;
     let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    stream.set_read_timeout(Some(timeout))?;
     let mut head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n",
         body.len()

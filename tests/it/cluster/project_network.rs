@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use platformd::domain::AppId;
 use platformd::testkit::image::{TestImage, docker};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::harness::{Cluster, Process, Response, eventually, get, http, running, task_ports};
 use super::readiness::run;
 use crate::docker_proxy::{DockerProxy, REMOVE, STOP};
-use crate::spawned::free_addresses;
+use crate::spawned::{DEADLINE, free_addresses, http_within};
 
 /// The image has bash, which resolves names and opens connections.
 fn image(version: &str) -> Option<TestImage> {
@@ -203,8 +203,12 @@ fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
             let mut bodies = String::new();
             loop {
                 let is_last = is_done.load(Ordering::Relaxed);
-                let response = http(&format!("127.0.0.2:{port}"), "POST", "/", &[], "");
-                bodies += &format!("{}\n", response.map_or("none".to_owned(), |it| it.body));
+                // The proxy holds the request for up to 30 s, and then responds with an error.
+                let sent_at = Instant::now();
+                bodies += &match http_within(DEADLINE, &format!("127.0.0.2:{port}"), "POST", "/", &[], "") {
+                    Ok(response) => format!("{}\n", response.body),
+                    Err(error) => format!("{error} after {} s\n", sent_at.elapsed().as_secs()),
+                };
                 if is_last {
                     return bodies;
                 }
