@@ -2,6 +2,7 @@
 //! agents reach each other only through the peer ports.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
@@ -27,6 +28,18 @@ fn image(version: &str) -> Option<TestImage> {
         return None;
     }
     TestImage::with_program(version, Path::new("/bin/bash"))
+}
+
+/// Lets these tests run one at a time, also across processes. Keep the file until the cluster is gone.
+///
+/// Their agents stand for many machines, but share the nftables of one kernel with each other and with Docker. Side by
+/// side, they can stretch a restart beyond the time for which the proxy holds clients.
+#[must_use]
+fn wait_for_turn() -> File {
+    let path = std::env::temp_dir().join("platformd-test-project-network.lock");
+    let file = File::open(&path).or_else(|_| File::create(&path)).unwrap();
+    file.lock().unwrap();
+    file
 }
 
 /// Agent `n` has the host name `127.0.0.{n + 2}`.
@@ -92,6 +105,7 @@ fn address_of(app: &str) -> String {
 #[test]
 fn reaches_apps_by_name_on_any_agent_and_keeps_projects_apart() {
     let Some(image) = image("names") else { return };
+    let _turn = wait_for_turn();
     let mut cluster = Cluster::start(1, 0, "docker");
     (0..2).for_each(|_| add_agent(&mut cluster));
     let api = &cluster.http[0].clone();
@@ -147,6 +161,7 @@ fn reaches_apps_by_name_on_any_agent_and_keeps_projects_apart() {
 #[test]
 fn connects_single_instances_of_one_host_directly_and_names_each_instance() {
     let Some(image) = image("direct") else { return };
+    let _turn = wait_for_turn();
     let mut cluster = Cluster::start(1, 0, "docker");
     (0..2).for_each(|_| add_agent(&mut cluster));
     let api = &cluster.http[0];
@@ -175,6 +190,7 @@ fn connects_single_instances_of_one_host_directly_and_names_each_instance() {
 #[test]
 fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
     let Some(image) = image("upgrades") else { return };
+    let _turn = wait_for_turn();
     let mut cluster = Cluster::start(1, 0, "docker");
     (0..2).for_each(|_| add_agent(&mut cluster));
     let api = &cluster.http[0];
@@ -235,6 +251,7 @@ fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
 #[test]
 fn keeps_connecting_agents_after_changes_of_leader_key_and_proxy() {
     let Some(image) = image("peers") else { return };
+    let _turn = wait_for_turn();
     let mut cluster = Cluster::start(3, 0, "docker");
     (0..2).for_each(|_| add_agent(&mut cluster));
     let leader = cluster.leader();
@@ -303,6 +320,7 @@ fn keeps_connecting_agents_after_changes_of_leader_key_and_proxy() {
 #[test]
 fn explains_why_agents_cannot_provide_the_network_and_refuses_equal_addresses() {
     let Some(image) = image("explain") else { return };
+    let _turn = wait_for_turn();
     let mut cluster = Cluster::start(1, 1, "docker");
     cluster.prelude = "PATH=/nowhere".to_owned();
     add_agent(&mut cluster);
@@ -345,6 +363,7 @@ fn check_clean_stop(dev: &mut Process, state: &str) {
 #[test]
 fn dev_connects_its_agents_through_the_proxy_or_else_with_aliases() {
     let Some(image) = image("dev") else { return };
+    let _turn = wait_for_turn();
     for (proxy, uses_aliases) in [("127.0.0.1", false), ("off", true)] {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state").display().to_string();
@@ -367,6 +386,7 @@ fn dev_connects_its_agents_through_the_proxy_or_else_with_aliases() {
 #[test]
 fn dev_waits_for_a_slow_engine_to_remove_its_containers_and_networks() {
     let Some(image) = image("slow") else { return };
+    let _turn = wait_for_turn();
     for call in [REMOVE, STOP] {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state").display().to_string();
