@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use platformd::domain::Timestamp;
 use platformd::testkit::image;
+use serde_json::{Value, json};
 
 /// A request to the engine: its method, and the end of its path.
 pub type Call = (&'static str, &'static str);
@@ -18,6 +20,7 @@ pub const START: Call = ("POST", "/start");
 pub const WAIT: Call = ("POST", "/wait");
 pub const STOP: Call = ("POST", "/stop");
 pub const REMOVE: Call = ("DELETE", "");
+const DEFAULT_NETWORK: Call = ("GET", "/networks/bridge");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -45,6 +48,7 @@ struct Shared {
     faults: Mutex<Vec<(Call, Fault)>>,
     requests: Mutex<Vec<Vec<u8>>>,
     action: Mutex<Option<(Call, Action)>>,
+    engine_started_at: Mutex<Option<Timestamp>>,
 }
 
 impl DockerProxy {
@@ -84,6 +88,11 @@ impl DockerProxy {
         *self.shared.action.lock().unwrap() = Some((call, Box::new(action)));
     }
 
+    /// Docker creates its default network at each start.
+    pub fn report_engine_start(&self, at: Timestamp) {
+        *self.shared.engine_started_at.lock().unwrap() = Some(at);
+    }
+
     /// How often the call was made so far.
     pub fn count(&self, call: Call) -> usize {
         self.shared.requests.lock().unwrap().iter().filter(|request| is_call(request, call)).count()
@@ -119,6 +128,12 @@ impl Shared {
         if fault == Some(Fault::NotReceived) || self.is_stopped.load(Ordering::SeqCst) {
             return Ok(());
         }
+        if is_call(&request, DEFAULT_NETWORK)
+            && let Some(at) = *self.engine_started_at.lock().unwrap()
+        {
+            let options = json!({"com.docker.network.bridge.default_bridge": "true"});
+            return respond(client, "200 OK", &json!({"Created": at.to_string(), "Options": options}));
+        }
         let mut engine = UnixStream::connect(image::socket())?;
         self.streams.lock().unwrap().push(engine.try_clone()?);
         engine.write_all(&request)?;
@@ -132,9 +147,8 @@ impl Shared {
             Some(fault) => {
                 read_head(&mut engine)?;
                 if fault == Fault::FalseError {
-                    let body = r#"{"message":"injected by the test"}"#;
-                    let head = "HTTP/1.1 500 Internal Server Error\r\nContent-Type: application/json";
-                    write!(client, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+                    let body = json!({"message": "injected by the test"});
+                    respond(client, "500 Internal Server Error", &body)?;
                 }
             }
         }
@@ -146,6 +160,11 @@ impl Shared {
         let at = faults.iter().position(|(call, _)| is_call(request, *call))?;
         Some(faults.remove(at).1)
     }
+}
+
+fn respond(client: &mut UnixStream, status: &str, body: &Value) -> std::io::Result<()> {
+    let (head, body) = (format!("HTTP/1.1 {status}\r\nContent-Type: application/json"), body.to_string());
+    write!(client, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 fn is_call(request: &[u8], (method, end): Call) -> bool {

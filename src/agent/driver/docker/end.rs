@@ -49,14 +49,19 @@ impl DockerDriver {
                         .is_some_and(|labels| labels.contains_key(super::project_network::LABEL_NETWORK));
                     let id = found.id.clone();
                     let ended = self.describe_end(handle, found).await;
-                    if was_down
-                        && !ended.exit.out_of_memory
-                        && self.engine.stops_containers_on_restart().await
-                    {
-                        return Err(DriverError::Interrupted("the Docker engine was restarted"));
+                    if ended.exit.out_of_memory {
+                        return Ok(ended);
                     }
-                    if is_in_project && !self.kill_deadlines.contains(&handle.task) {
-                        return self.check_outside_stop(&id, ended, was_running).await;
+                    let is_unexpected = !self.kill_deadlines.contains(&handle.task);
+                    let was_restarted = was_down || (is_unexpected && self.has_restarted_since(&ended).await);
+                    if was_restarted && self.engine.stops_containers_on_restart().await {
+                        if was_running || was_started_here || is_in_project {
+                            return Err(DriverError::Interrupted("the Docker engine was restarted"));
+                        }
+                        return Ok(outside_stop::without_success(ended));
+                    }
+                    if is_in_project && is_unexpected {
+                        return Ok(self.check_stop_signal(&id, ended).await);
                     }
                     return Ok(ended);
                 }

@@ -4,6 +4,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use platformd::agent::driver::{DriverError, Ended, TaskDriver, TaskHandle};
+use platformd::domain::Timestamp;
+use platformd::env::{Clock as _, SystemClock};
 use platformd::testkit::image::docker;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -18,8 +20,16 @@ fn kill(handle: &TaskHandle) {
     docker(&["wait", container_id(handle)]).unwrap();
 }
 
+fn now() -> Timestamp {
+    Timestamp::from_millis(SystemClock.now_millis())
+}
+
+fn has_live_restore() -> bool {
+    docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true"
+}
+
 fn assert_interrupted(ended: Result<Ended, DriverError>) {
-    if docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true" {
+    if has_live_restore() {
         assert_eq!(ended.unwrap().exit.code, Some(137));
     } else {
         assert!(
@@ -100,4 +110,45 @@ async fn task_that_finished_before_the_outage_stays_finished() {
     assert_eq!(start(&restarted, &launch).await, handle);
     let ended = wait_across_outage((proxy, restarted), &handle, || ()).await;
     assert_eq!(ended.unwrap().exit.code, Some(0), "after a restart of the agent");
+}
+
+/// systemd holds the connections to `docker.socket` until the next engine answers them.
+#[tokio::test]
+async fn restart_that_fails_no_call_interrupts_the_task() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let proxy = Arc::new(proxy);
+    let handle = start(&driver, &runtime.launch("sleep 600")).await;
+    proxy.before(WAIT, {
+        let (proxy, handle) = (Arc::clone(&proxy), handle.clone());
+        move || {
+            kill(&handle);
+            proxy.report_engine_start(now());
+        }
+    });
+    assert_interrupted(within(driver.wait(&handle)).await);
+}
+
+/// Many programs exit with 0 when the engine stops them.
+#[tokio::test]
+async fn unseen_end_before_a_restart_is_no_success() {
+    let Some(runtime) = runtime().await else { return };
+    let first = runtime.driver();
+    let finished = start(&first, &runtime.launch("exit 0")).await;
+    let failed = start(&first, &runtime.launch("exit 3")).await;
+    docker(&["wait", container_id(&finished), container_id(&failed)]).unwrap();
+
+    let (proxy, restarted) = runtime.connect_through_proxy().await;
+    proxy.report_engine_start(now());
+    assert_eq!(wait_for_end(&restarted, &finished).await.exit.code, has_live_restore().then_some(0));
+    assert_eq!(wait_for_end(&restarted, &failed).await.exit.code, Some(3));
+}
+
+#[tokio::test]
+async fn clock_that_was_set_back_is_no_restart() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    proxy.report_engine_start(now().plus(Duration::from_hours(1)));
+    let handle = start(&driver, &runtime.launch("exit 0")).await;
+    assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
 }

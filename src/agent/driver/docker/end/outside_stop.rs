@@ -1,4 +1,4 @@
-//! Recognizes containers of projects that the engine has stopped. A server exits with 0 then, and would count as finished.
+//! Recognizes containers that the engine has stopped. A server exits with 0 then, and would count as finished.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::super::engine::{QUERY_TIMEOUT, within};
 use super::DockerDriver;
-use crate::driver::{DriverError, Ended};
+use crate::driver::Ended;
 use platformd_base::env::{Clock as _, SystemClock};
 use platformd_core::domain::{Exit, Timestamp};
 
@@ -18,28 +18,33 @@ const STOP_SIGNALS: [i32; 4] = [2, 3, 15, 28];
 const SHUTDOWN_SECONDS_MAX: i64 = 300;
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// For an end that no agent has seen, before a restart of the engine. Nothing tells whether the work was complete.
+pub(super) fn without_success(ended: Ended) -> Ended {
+    if ended.exit.code != Some(0) {
+        return ended;
+    }
+    let message = format!("{}, but a restart of the Docker engine may have stopped it", ended.message);
+    Ended { exit: Exit::default(), message, ..ended }
+}
+
 impl DockerDriver {
-    /// The agent must not have stopped the container itself. `was_watched` says whether it has seen the end.
-    pub(super) async fn check_outside_stop(
-        &self,
-        id: &str,
-        ended: Ended,
-        was_watched: bool,
-    ) -> Result<Ended, DriverError> {
-        let Some(ended_at) = ended.at.filter(|_| !ended.exit.out_of_memory) else { return Ok(ended) };
-        if !was_watched
-            && self.engine_started_at().await > Some(ended_at)
-            && self.engine.stops_containers_on_restart().await
-        {
-            return Err(DriverError::Interrupted("the Docker engine was restarted"));
-        }
+    /// A restart need not fail any call: systemd holds the connections to `docker.socket` for the next engine.
+    pub(super) async fn has_restarted_since(&self, ended: &Ended) -> bool {
+        let Some((ended_at, started_at)) = ended.at.zip(self.engine_started_at().await) else { return false };
+        // A start in the future means that the clock was set back.
+        ended_at < started_at && started_at.as_millis() <= SystemClock.now_millis()
+    }
+
+    /// The agent must not have stopped the container itself.
+    pub(super) async fn check_stop_signal(&self, id: &str, ended: Ended) -> Ended {
         if ended.exit.code == Some(0)
+            && let Some(ended_at) = ended.at
             && let Ok(signal @ Some(_)) = timeout(EVENTS_TIMEOUT, self.stop_signal(id, ended_at)).await
         {
             let message = "Container was stopped through Docker".to_owned();
-            return Ok(Ended { exit: Exit { signal, ..Exit::default() }, message, ..ended });
+            return Ended { exit: Exit { signal, ..Exit::default() }, message, ..ended };
         }
-        Ok(ended)
+        ended
     }
 
     /// Docker creates its default network anew at each start. `None` for Podman, whose containers outlive its service.
