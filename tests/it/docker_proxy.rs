@@ -20,7 +20,8 @@ pub const START: Call = ("POST", "/start");
 pub const WAIT: Call = ("POST", "/wait");
 pub const STOP: Call = ("POST", "/stop");
 pub const REMOVE: Call = ("DELETE", "");
-const DEFAULT_NETWORK: Call = ("GET", "/networks/bridge");
+pub const INFO: Call = ("GET", "/info");
+pub const DEFAULT_NETWORK: Call = ("GET", "/networks/bridge");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {

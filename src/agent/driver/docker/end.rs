@@ -53,17 +53,27 @@ impl DockerDriver {
                         return Ok(ended);
                     }
                     let is_unexpected = !self.kill_deadlines.contains(&handle.task);
-                    let was_restarted = was_down || (is_unexpected && self.has_restarted_since(&ended).await);
-                    if was_restarted && self.engine.stops_containers_on_restart().await {
-                        if was_running || was_started_here || is_in_project {
+                    let was_restarted = match (was_down, is_unexpected) {
+                        (true, _) => self.engine.stops_containers_on_restart().await,
+                        (false, true) => self.may_have_stopped_for_restart(&ended).await,
+                        (false, false) => Ok(false),
+                    };
+                    match was_restarted {
+                        Ok(true) if was_running || was_started_here || is_in_project => {
                             return Err(DriverError::Interrupted("the Docker engine was restarted"));
                         }
-                        return Ok(outside_stop::without_success(ended));
+                        Ok(true) => return Ok(outside_stop::without_success(ended)),
+                        // Only a success waits for the answer, so that an engine that hangs hides no crash.
+                        Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_)))
+                            if is_unexpected && ended.exit.code == Some(0) =>
+                        {
+                            Err(error)
+                        }
+                        _ if is_in_project && is_unexpected => {
+                            return Ok(self.check_stop_signal(&id, ended).await);
+                        }
+                        _ => return Ok(ended),
                     }
-                    if is_in_project && is_unexpected {
-                        return Ok(self.check_stop_signal(&id, ended).await);
-                    }
-                    return Ok(ended);
                 }
                 Ok(found) if has_run(&found.inspect) => {
                     self.record_namespace(&handle.task, &found.inspect);

@@ -230,11 +230,10 @@ impl Engine {
         }
     }
 
-    /// Whether live restore is disabled. Returns `false` if the engine does not answer.
-    pub(super) async fn stops_containers_on_restart(&self) -> bool {
-        let Ok(docker) = self.docker() else { return false };
-        let info = within(QUERY_TIMEOUT, docker.info()).await;
-        info.is_ok_and(|info| info.live_restore_enabled != Some(true))
+    /// Whether live restore is disabled.
+    pub(super) async fn stops_containers_on_restart(&self) -> Result<bool, CallError> {
+        let info = within(QUERY_TIMEOUT, self.docker()?.info()).await?;
+        Ok(info.live_restore_enabled != Some(true))
     }
 
     /// Sends the image's stop signal, and KILL after `grace`. Returns when the container has ended.

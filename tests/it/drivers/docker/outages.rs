@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{container_id, runtime};
-use crate::docker_proxy::{DockerProxy, WAIT};
+use crate::docker_proxy::{DEFAULT_NETWORK, DockerProxy, Fault, INFO, WAIT};
 use crate::drivers::suite::{TestRuntime as _, clean_up, start, wait_for_end, within};
 
 /// Returns only when the engine shows the container as ended.
@@ -142,6 +142,13 @@ async fn unseen_end_before_a_restart_is_no_success() {
     proxy.report_engine_start(now());
     assert_eq!(wait_for_end(&restarted, &finished).await.exit.code, has_live_restore().then_some(0));
     assert_eq!(wait_for_end(&restarted, &failed).await.exit.code, Some(3));
+
+    for call in [DEFAULT_NETWORK, INFO] {
+        proxy.inject(call, Fault::NotReceived);
+        let ended = wait_for_end(&restarted, &finished).await;
+        assert_eq!(ended.exit.code, has_live_restore().then_some(0), "after a failure of {call:?}");
+        assert_eq!(proxy.pending_faults(), []);
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use bollard::query_parameters::EventsOptionsBuilder;
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
-use super::super::engine::{QUERY_TIMEOUT, within};
+use super::super::engine::{CallError, QUERY_TIMEOUT, within};
 use super::DockerDriver;
 use crate::driver::Ended;
 use platformd_base::env::{Clock as _, SystemClock};
@@ -17,6 +17,7 @@ const STOP_SIGNALS: [i32; 4] = [2, 3, 15, 28];
 /// How long before its end a container may have got the signal.
 const SHUTDOWN_SECONDS_MAX: i64 = 300;
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_BRIDGE_OPTION: &str = "com.docker.network.bridge.default_bridge";
 
 /// For an end that no agent has seen, before a restart of the engine. Nothing tells whether the work was complete.
 pub(super) fn without_success(ended: Ended) -> Ended {
@@ -29,13 +30,16 @@ pub(super) fn without_success(ended: Ended) -> Ended {
 
 impl DockerDriver {
     /// A restart need not fail any call: systemd holds the connections to `docker.socket` for the next engine.
-    pub(super) async fn has_restarted_since(&self, ended: &Ended) -> bool {
-        let Some((ended_at, started_at)) = ended.at.zip(self.engine_started_at().await) else { return false };
+    pub(super) async fn may_have_stopped_for_restart(&self, ended: &Ended) -> Result<bool, CallError> {
+        let Some((ended_at, started_at)) = ended.at.zip(self.engine_started_at().await?) else {
+            return Ok(false);
+        };
         // A start in the future means that the clock was set back.
-        ended_at < started_at && started_at.as_millis() <= SystemClock.now_millis()
+        let has_restarted = ended_at < started_at && started_at.as_millis() <= SystemClock.now_millis();
+        Ok(has_restarted && self.engine.stops_containers_on_restart().await?)
     }
 
-    /// The agent must not have stopped the container itself.
+    /// For a container of a project, which the agent has not stopped itself.
     pub(super) async fn check_stop_signal(&self, id: &str, ended: Ended) -> Ended {
         if ended.exit.code == Some(0)
             && let Some(ended_at) = ended.at
@@ -48,11 +52,10 @@ impl DockerDriver {
     }
 
     /// Docker creates its default network anew at each start. `None` for Podman, whose containers outlive its service.
-    async fn engine_started_at(&self) -> Option<Timestamp> {
-        let network =
-            within(QUERY_TIMEOUT, self.engine.docker().ok()?.inspect_network("bridge", None)).await.ok()?;
-        network.options?.get("com.docker.network.bridge.default_bridge")?;
-        Timestamp::parse(&network.created?)
+    async fn engine_started_at(&self) -> Result<Option<Timestamp>, CallError> {
+        let network = within(QUERY_TIMEOUT, self.engine.docker()?.inspect_network("bridge", None)).await?;
+        let is_default = network.options.is_some_and(|options| options.contains_key(DEFAULT_BRIDGE_OPTION));
+        Ok(network.created.as_deref().filter(|_| is_default).and_then(Timestamp::parse))
     }
 
     async fn stop_signal(&self, id: &str, ended_at: Timestamp) -> Option<i32> {
