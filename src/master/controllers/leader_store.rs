@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use platformd_base::env::Clock;
 use platformd_base::store::{ProposeError, StateStore, View};
@@ -18,11 +18,13 @@ const ENTRY_IDS_MAX: usize = 2_048;
 /// Maximum duration of a timer for a wall-clock time, because the wall clock can be adjusted during the wait.
 const TIMER_MAX: Duration = Duration::from_secs(60);
 
+const EMPTY_ENTRY_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControllerError {
     #[error("this master is no longer the leader")]
     TermEnded,
-    /// The proposal may or may not have been recorded.
+    /// The proposal may or may not have been recorded. The next snapshot shows which.
     #[error("proposal failed: {0}")]
     ProposalFailed(ProposeError),
 }
@@ -95,6 +97,10 @@ impl LeaderStore {
             self.proposed_entries.fetch_add(1, Ordering::Relaxed);
             let began = Instant::now();
             let proposed = self.store.propose(entry, Some(self.term)).await;
+            if let Err(error @ ProposeError::OutcomeUnknown(_)) = &proposed {
+                tracing::warn!(%error, "waiting for the outcome of a proposal");
+                self.wait_for_earlier_entries().await?;
+            }
             let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.proposing.fetch_add(took, Ordering::Relaxed);
             let applied = proposed?;
@@ -110,6 +116,17 @@ impl LeaderStore {
             self.consecutive_noops.fetch_add(1, Ordering::Relaxed);
         }
         Ok(results)
+    }
+
+    /// Waits at most until the term ends. A controller that planned sooner would repeat an entry that is still in the log,
+    /// and so run a migration twice, or two copies of a database.
+    async fn wait_for_earlier_entries(&self) -> Result<(), ControllerError> {
+        loop {
+            match self.store.propose(Vec::new(), Some(self.term)).await.map_err(ControllerError::from) {
+                Err(ControllerError::ProposalFailed(_)) => sleep(EMPTY_ENTRY_RETRY_DELAY).await,
+                result => return result.map(drop),
+            }
+        }
     }
 
     /// For commands that change the state without an event, and whose caller limits their rate. Returns whether all were

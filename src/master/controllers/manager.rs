@@ -1,6 +1,7 @@
 //! Starts all controllers when this master becomes the leader, and stops them at the end of its term.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,14 +117,27 @@ impl ControllerManager {
         mut leadership: watch::Receiver<Leadership>,
         shutdown: &CancellationToken,
     ) {
+        let has_ended = |now: &Leadership| !now.is_leader || now.term != term;
+        // A leader that regains its majority or restarts can keep its term, with entries that are not committed yet.
+        // Controllers would not see their effect, and repeat them. The initializer's entry is applied after all of them.
+        let mut initializer = self.initializer(term);
+        let is_up_to_date = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => false,
+            _ = leadership.wait_for(has_ended) => false,
+            recorded = initializer.controller.reconcile() => recorded.is_ok(),
+        };
+        if !is_up_to_date {
+            return;
+        }
         let stop = shutdown.child_token();
         let mut running = JoinSet::new();
-        for ControllerSlot { controller, store, wake } in self.controllers(term) {
+        for ControllerSlot { controller, store, wake } in once(initializer).chain(self.controllers(term)) {
             let wake = wake.unwrap_or_else(|| self.connections.changes());
             running.spawn(inherit_rng(run_controller(controller, store, wake, stop.clone())));
         }
         tokio::select! {
-            _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => {}
+            _ = leadership.wait_for(has_ended) => {}
             first = running.join_next() => propagate_panic(first),
             () = stop.cancelled() => {}
         }
@@ -133,15 +147,22 @@ impl ControllerManager {
         }
     }
 
-    fn controllers(&self, term: u64) -> Vec<ControllerSlot> {
-        let store = || LeaderStore::new(Arc::clone(&self.store), Arc::clone(&self.clock), term);
-        let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
+    fn leader_store(&self, term: u64) -> LeaderStore {
+        LeaderStore::new(Arc::clone(&self.store), Arc::clone(&self.clock), term)
+    }
+
+    fn initializer(&self, term: u64) -> ControllerSlot {
         let master = self.store.leadership().borrow().leader.as_ref().map(|leader| leader.http.clone());
+        ControllerSlot::new(self.leader_store(term), |store| {
+            let initializer = ClusterInitializer::new(store, master, term, self.members.common_level());
+            ClusterInitializer { datacenter: self.datacenter.clone(), ..initializer }
+        })
+    }
+
+    fn controllers(&self, term: u64) -> Vec<ControllerSlot> {
+        let store = || self.leader_store(term);
+        let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
         let mut slots = vec![
-            ControllerSlot::new(store(), |store| {
-                let initializer = ClusterInitializer::new(store, master, term, self.members.common_level());
-                ClusterInitializer { datacenter: self.datacenter.clone(), ..initializer }
-            }),
             ControllerSlot::new(store(), |store| LevelRaiser::new(store, Arc::clone(&self.members))),
             ControllerSlot::new(store(), |store| {
                 AgentLiveness::new(store, connections(), self.limits, stats())

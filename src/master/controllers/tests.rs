@@ -3,6 +3,7 @@
 mod bursts;
 mod drains;
 mod level;
+mod stalled_log;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,6 +76,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 struct Cluster {
     store: Arc<InMemoryStore>,
+    log: Arc<stalled_log::Log>,
     clock: Arc<ManualClock>,
     connections: Arc<SimulatedConnections>,
     proxies: Arc<Proxies>,
@@ -98,8 +100,9 @@ impl Cluster {
         let proxies = Arc::new(Proxies::default());
         let stats = Arc::new(LeaderStats::default());
         let shutdown = CancellationToken::new();
+        let log = Arc::new(stalled_log::Log::new(Arc::clone(&store)));
         let manager = ControllerManager {
-            store: Arc::clone(&store) as Arc<dyn StateStore>,
+            store: Arc::clone(&log) as Arc<dyn StateStore>,
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             connections: Arc::clone(&connections) as Arc<dyn AgentConnections>,
             members: Arc::new(level::Members::latest()),
@@ -120,7 +123,7 @@ impl Cluster {
         };
         let leader = Some(spawn(manager.run(shutdown.clone())));
         let mut cluster =
-            Self { store, clock, connections, proxies, stats, shutdown, leader, deployments: 0 };
+            Self { store, log, clock, connections, proxies, stats, shutdown, leader, deployments: 0 };
         (1..=agents).for_each(|at| cluster.connect(&format!("a{at}")));
         cluster.advance(SECOND).await;
         cluster
