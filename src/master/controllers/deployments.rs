@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::instances::{InstanceIdGenerator, scan};
@@ -24,6 +25,8 @@ pub(super) struct Deployments {
     /// Deadlines count from the start of the term or the latest jump of the clock, at the earliest.
     leading_since: Timestamp,
     last_pass: (Timestamp, Instant),
+    /// Held from the snapshot until the plan is applied.
+    pass_lock: Arc<Mutex<()>>,
 }
 
 impl NewIds for InstanceIdGenerator {
@@ -37,15 +40,28 @@ impl NewIds for InstanceIdGenerator {
 }
 
 impl Deployments {
-    pub(super) fn new(store: LeaderStore, stats: Arc<LeaderStats>, measurements: Arc<Measurements>) -> Self {
+    pub(super) fn new(
+        store: LeaderStore,
+        stats: Arc<LeaderStats>,
+        measurements: Arc<Measurements>,
+        pass_lock: Arc<Mutex<()>>,
+    ) -> Self {
         let (_, leading_since) = store.snapshot();
-        Self { store, stats, measurements, leading_since, last_pass: (leading_since, Instant::now()) }
+        Self {
+            store,
+            stats,
+            measurements,
+            leading_since,
+            last_pass: (leading_since, Instant::now()),
+            pass_lock,
+        }
     }
 
     async fn advance(&mut self) -> Result<Option<Instant>, ControllerError> {
         if let Some(command) = record_unsuccessful(&self.store.snapshot().0) {
             self.store.propose(vec![command]).await?;
         }
+        let _in_pass = self.pass_lock.lock().await;
         let (view, now) = self.store.snapshot();
         let (last_time, last_instant) = std::mem::replace(&mut self.last_pass, (now, Instant::now()));
         if now < self.leading_since || now.since(last_time) > last_instant.elapsed() + JUMP_MIN {

@@ -1,6 +1,9 @@
 //! Keeps apps at their number of instances with [`Reconciler`].
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::leader_store::instant_of;
@@ -14,15 +17,20 @@ use platformd_core::state::Command;
 pub(super) struct Instances {
     store: LeaderStore,
     reconciler: Reconciler,
+    deployment_pass: Arc<Mutex<()>>,
 }
 
 impl Instances {
-    pub(super) fn new(store: LeaderStore) -> Self {
-        Self { store, reconciler: Reconciler::default() }
+    pub(super) fn new(store: LeaderStore, deployment_pass: Arc<Mutex<()>>) -> Self {
+        Self { store, reconciler: Reconciler::default(), deployment_pass }
     }
 
     async fn reconcile_apps(&mut self) -> Result<Option<Instant>, ControllerError> {
-        let (view, now) = self.store.snapshot();
+        // The last instances of a cancelled deployment may follow its end in the log, and would be created again.
+        let (view, now) = {
+            let _between_passes = self.deployment_pass.lock().await;
+            self.store.snapshot()
+        };
         let mut reconciler = std::mem::take(&mut self.reconciler);
         let pass = scan(&view, move |view| {
             let mut ids = InstanceIdGenerator::at(now);

@@ -55,6 +55,8 @@ use platformd_core::state::{Command, DatacenterChange};
 /// [`StateStore::leadership`] shows it. Without the pause, all controllers would restart in the ended term.
 const RESTART_PAUSE: Duration = Duration::from_millis(50);
 
+const INITIALIZER_RETRY_DELAY: Duration = Duration::from_millis(500);
+
 /// Epoch of a new cluster; recovery from a backup raises it.
 const FIRST_EPOCH: u64 = 1;
 
@@ -121,14 +123,21 @@ impl ControllerManager {
         // A leader that regains its majority or restarts can keep its term, with entries that are not committed yet.
         // Controllers would not see their effect, and repeat them. The initializer's entry is applied after all of them.
         let mut initializer = self.initializer(term);
-        let is_up_to_date = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => false,
-            _ = leadership.wait_for(has_ended) => false,
-            recorded = initializer.controller.reconcile() => recorded.is_ok(),
-        };
-        if !is_up_to_date {
-            return;
+        loop {
+            let recorded = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                _ = leadership.wait_for(has_ended) => return,
+                recorded = initializer.controller.reconcile() => recorded,
+            };
+            match recorded {
+                Ok(_) => break,
+                Err(ControllerError::TermEnded) => return,
+                Err(ControllerError::ProposalFailed(error)) => {
+                    tracing::warn!(%error, "failed to record the leader; retrying");
+                }
+            }
+            tokio::time::sleep(INITIALIZER_RETRY_DELAY).await;
         }
         let stop = shutdown.child_token();
         let mut running = JoinSet::new();
@@ -162,16 +171,17 @@ impl ControllerManager {
     fn controllers(&self, term: u64) -> Vec<ControllerSlot> {
         let store = || self.leader_store(term);
         let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
+        let deployment_pass = Arc::default();
         let mut slots = vec![
             ControllerSlot::new(store(), |store| LevelRaiser::new(store, Arc::clone(&self.members))),
             ControllerSlot::new(store(), |store| {
                 AgentLiveness::new(store, connections(), self.limits, stats())
             }),
             ControllerSlot::new(store(), |store| {
-                Deployments::new(store, stats(), Arc::clone(&self.measurements))
+                Deployments::new(store, stats(), Arc::clone(&self.measurements), Arc::clone(&deployment_pass))
             }),
             ControllerSlot::new(store(), |store| Measuring::new(store, Arc::clone(&self.measurements))),
-            ControllerSlot::new(store(), Instances::new),
+            ControllerSlot::new(store(), |store| Instances::new(store, deployment_pass)),
             ControllerSlot {
                 wake: Some(self.proxies.changes()),
                 ..ControllerSlot::new(store(), |store| {

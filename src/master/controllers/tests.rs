@@ -3,7 +3,7 @@
 mod bursts;
 mod drains;
 mod level;
-mod stalled_log;
+pub(super) mod stalled_log;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

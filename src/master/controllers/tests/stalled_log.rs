@@ -10,21 +10,21 @@ use platformd_core::state::Applied;
 type Entry = (Vec<Command>, oneshot::Sender<Applied>);
 
 /// While it is stalled, it appends entries, but commits none.
-pub(super) struct Log {
+pub(crate) struct Log {
     store: Arc<InMemoryStore>,
     uncommitted: Mutex<Option<Vec<Entry>>>,
 }
 
 impl Log {
-    pub(super) fn new(store: Arc<InMemoryStore>) -> Self {
+    pub(crate) fn new(store: Arc<InMemoryStore>) -> Self {
         Self { store, uncommitted: Mutex::default() }
     }
 
-    fn stall(&self) {
+    pub(crate) fn stall(&self) {
         *self.uncommitted.lock() = Some(Vec::new());
     }
 
-    fn commit(&self) {
+    pub(crate) fn commit(&self) {
         for (commands, proposer) in self.uncommitted.lock().take().unwrap() {
             let _may_have_given_up = proposer.send(self.store.record(commands));
         }
@@ -106,5 +106,13 @@ async fn creates_no_second_instance_when_the_majority_returns_in_the_same_term()
 async fn creates_no_second_instance_after_a_proposal_has_timed_out() {
     let mut cluster = stalled_at_creation().await;
     cluster.advance(3 * PROPOSE_TIMEOUT).await;
+    assert_one_instance_after_commit(cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn creates_no_second_instance_when_an_earlier_entry_cancels_the_deployment() {
+    let mut cluster = stalled_at_creation().await;
+    cluster.store.record(vec![Command::CancelDeployment { deployment: DeploymentId::new("d1") }]);
+    cluster.advance(SECOND).await;
     assert_one_instance_after_commit(cluster).await;
 }
