@@ -172,7 +172,10 @@ impl MoveRunner {
         loop {
             self.wait_for(|state| state.is_source_unused(row).then_some(())).await;
             let begin = MoveChange::Copy { volume: row.volume.clone(), index: row.index, copy: copy.clone() };
-            if self.record(begin).await {
+            self.record(begin).await;
+            // A proposal that timed out may have been applied. Repeating it would abandon this copy.
+            let (state, _) = self.store.snapshot();
+            if state.volume_moves.running_move(&row.volume).is_some_and(|it| it.copy.as_ref() == Some(copy)) {
                 return;
             }
             sleep(BUSY_RETRY_DELAY).await;
@@ -208,3 +211,6 @@ impl Controller for VolumeMoves {
         Box::pin(self.pass())
     }
 }
+
+#[cfg(test)]
+mod tests;
