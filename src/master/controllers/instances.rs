@@ -27,10 +27,7 @@ impl Instances {
 
     async fn reconcile_apps(&mut self) -> Result<Option<Instant>, ControllerError> {
         // The last instances of a cancelled deployment may follow its end in the log, and would be created again.
-        let (view, now) = {
-            let _between_passes = self.deployment_pass.lock().await;
-            self.store.snapshot()
-        };
+        let (view, now) = self.store.snapshot_between_passes(&self.deployment_pass).await;
         let mut reconciler = std::mem::take(&mut self.reconciler);
         let pass = scan(&view, move |view| {
             let mut ids = InstanceIdGenerator::at(now);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
 use platformd_base::env::Clock;
@@ -76,6 +76,14 @@ impl LeaderStore {
         (view, now)
     }
 
+    /// Waits for the proposals of the controller that holds `pass`. That is no work, so it causes no throttling.
+    pub(super) async fn snapshot_between_passes(&self, pass: &Mutex<()>) -> (View, Timestamp) {
+        let began = Instant::now();
+        let _between_passes = pass.lock().await;
+        self.record_time_proposing(began);
+        self.snapshot()
+    }
+
     /// The time of this master's clock, even if the state's time is later.
     pub(super) fn clock(&self) -> Timestamp {
         Timestamp::from_millis(self.clock.now_millis())
@@ -101,8 +109,7 @@ impl LeaderStore {
                 tracing::warn!(%error, "waiting for the outcome of a proposal");
                 self.wait_for_earlier_entries().await?;
             }
-            let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-            self.proposing.fetch_add(took, Ordering::Relaxed);
+            self.record_time_proposing(began);
             let applied = proposed?;
             for (at, refusal) in &applied.refusals {
                 // The state changed during the pass. The next pass uses the new state.
@@ -143,6 +150,11 @@ impl LeaderStore {
     /// Prevents the backoff after a proposal that has changed the state without an event.
     pub(super) fn record_effect(&self) {
         self.consecutive_noops.store(0, Ordering::Relaxed);
+    }
+
+    fn record_time_proposing(&self, began: Instant) {
+        let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.proposing.fetch_add(took, Ordering::Relaxed);
     }
 
     pub(super) fn time_proposing(&self) -> Duration {

@@ -116,3 +116,18 @@ async fn creates_no_second_instance_when_an_earlier_entry_cancels_the_deployment
     cluster.advance(SECOND).await;
     assert_one_instance_after_commit(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_commit_of_a_deployment_does_not_throttle_the_reconciler() {
+    let mut cluster = stalled_at_creation().await;
+    cluster.store.record(vec![Command::CancelDeployment { deployment: DeploymentId::new("d1") }]);
+    cluster.advance(SECOND).await;
+    cluster.log.commit();
+    cluster.advance(2 * STEP).await;
+
+    cluster.deploy(&an_app("/db").instances(2));
+    cluster.store.record(vec![Command::CancelDeployment { deployment: DeploymentId::new("d2") }]);
+    cluster.advance(2 * STEP).await;
+    assert_eq!(cluster.state().instances.values().count(), 2);
+    cluster.stop().await;
+}
