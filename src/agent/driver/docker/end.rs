@@ -32,6 +32,18 @@ enum Killer {
     Kernel,
 }
 
+/// What this agent has seen while it waited for a container.
+struct Watch {
+    saw_it_run: bool,
+    /// Whether the engine was unavailable since then.
+    was_down: bool,
+}
+
+enum Cause {
+    Exit(Ended),
+    EngineRestart,
+}
+
 impl DockerDriver {
     /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
     pub(super) async fn wait_for_end(&self, handle: &TaskHandle) -> Result<Ended, DriverError> {
@@ -44,35 +56,13 @@ impl DockerDriver {
             let result = match self.find(handle).await {
                 Ok(found) if has_ended(&found.inspect) => {
                     self.started.lock().remove(&handle.task);
-                    let labels = found.inspect.config.as_ref().and_then(|config| config.labels.as_ref());
-                    let is_in_project = labels
-                        .is_some_and(|labels| labels.contains_key(super::project_network::LABEL_NETWORK));
-                    let id = found.id.clone();
-                    let ended = self.describe_end(handle, found).await;
-                    if ended.exit.out_of_memory {
-                        return Ok(ended);
-                    }
-                    let is_unexpected = !self.kill_deadlines.contains(&handle.task);
-                    let was_restarted = match (was_down, is_unexpected) {
-                        (true, _) => self.engine.stops_containers_on_restart().await,
-                        (false, true) => self.may_have_stopped_for_restart(&ended).await,
-                        (false, false) => Ok(false),
-                    };
-                    match was_restarted {
-                        Ok(true) if was_running || was_started_here || is_in_project => {
+                    let watch = Watch { saw_it_run: was_running || was_started_here, was_down };
+                    match self.explain_end(handle, found, watch).await {
+                        Ok(Cause::Exit(ended)) => return Ok(ended),
+                        Ok(Cause::EngineRestart) => {
                             return Err(DriverError::Interrupted("the Docker engine was restarted"));
                         }
-                        Ok(true) => return Ok(outside_stop::without_success(ended)),
-                        // Only a success waits for the answer, so that an engine that hangs hides no crash.
-                        Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_)))
-                            if is_unexpected && ended.exit.code == Some(0) =>
-                        {
-                            Err(error)
-                        }
-                        _ if is_in_project && is_unexpected => {
-                            return Ok(self.check_stop_signal(&id, ended).await);
-                        }
-                        _ => return Ok(ended),
+                        Err(error) => Err(error),
                     }
                 }
                 Ok(found) if has_run(&found.inspect) => {
@@ -100,6 +90,40 @@ impl DockerDriver {
                     delay = (delay * 2).min(RETRY_DELAY_MAX);
                 }
             }
+        }
+    }
+
+    /// Fails if the engine must be asked again.
+    async fn explain_end(
+        &self,
+        handle: &TaskHandle,
+        found: ContainerInfo,
+        watch: Watch,
+    ) -> Result<Cause, CallError> {
+        let label = |name: &str| found.inspect.config.as_ref()?.labels.as_ref()?.get(name);
+        let is_in_project = label(super::project_network::LABEL_NETWORK).is_some();
+        let id = found.id.clone();
+        let ended = self.describe_end(handle, found).await;
+        if ended.exit.out_of_memory {
+            return Ok(Cause::Exit(ended));
+        }
+        let is_unexpected = !self.kill_deadlines.contains(&handle.task);
+        let was_restarted = match (watch.was_down, is_unexpected) {
+            (true, _) => self.engine.stops_containers_on_restart().await,
+            (false, true) => self.may_have_stopped_for_restart(&ended).await,
+            (false, false) => Ok(false),
+        };
+        match was_restarted {
+            Ok(true) if watch.saw_it_run || is_in_project => Ok(Cause::EngineRestart),
+            Ok(true) => Ok(Cause::Exit(outside_stop::without_success(ended))),
+            // Only a success waits for the answer, so that an engine that hangs hides no crash.
+            Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_)))
+                if is_unexpected && ended.exit.code == Some(0) =>
+            {
+                Err(error)
+            }
+            _ if is_in_project && is_unexpected => Ok(Cause::Exit(self.check_stop_signal(&id, ended).await)),
+            _ => Ok(Cause::Exit(ended)),
         }
     }
 
