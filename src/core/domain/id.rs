@@ -211,6 +211,11 @@ impl AppId {
         Self(format!("{}{run}", Self::run_prefix(job)).into())
     }
 
+    /// For an id that platformd has written itself. Unlike [`AppId::parse`], it accepts those of runs and frameworks.
+    pub fn from_label(label: &str) -> Self {
+        Self(label.into())
+    }
+
     /// The app id under which the tasks and executors of a framework are stored, such as `/shop/Framework-spark-7`.
     pub fn of_framework(scope: Option<&super::Scope>, name: &str, generation: u64) -> Self {
         let name: String = name.chars().take(FRAMEWORK_NAME_CHARS_MAX).collect();

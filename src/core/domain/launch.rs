@@ -17,7 +17,7 @@ use super::{ExecutorLaunch, KILL_GRACE, LaunchSecret, MIN_READY, TaskId};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskLaunch {
     pub task: TaskId,
-    /// The app's id, for labels and logs only.
+    /// The id of the app, run or framework, for labels and logs.
     pub app: String,
     pub process: Process,
     /// `None` runs a plain process.

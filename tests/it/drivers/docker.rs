@@ -1,6 +1,7 @@
 //! Tests of the Docker driver with a real engine. Without one, they are skipped, except on CI.
 
 mod outages;
+mod outside_stops;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};

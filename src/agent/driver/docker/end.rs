@@ -14,7 +14,7 @@ use super::{
     has_run,
 };
 use crate::driver::{DriverError, Ended, TaskHandle};
-use platformd_core::domain::{Exit, Timestamp};
+use platformd_core::domain::{AppId, Exit, Owner, Timestamp};
 
 /// A busy engine may report an out-of-memory kill after the end of the container, and then only as an event.
 const OOM_EVENT_DELAY: Duration = Duration::from_secs(1);
@@ -102,6 +102,8 @@ impl DockerDriver {
     ) -> Result<Cause, CallError> {
         let label = |name: &str| found.inspect.config.as_ref()?.labels.as_ref()?.get(name);
         let is_in_project = label(super::project_network::LABEL_NETWORK).is_some();
+        let is_job = label(super::LABEL_APP)
+            .is_some_and(|app| matches!(AppId::from_label(app).owner(), Owner::Run(_)));
         let id = found.id.clone();
         let ended = self.describe_end(handle, found).await;
         if ended.exit.out_of_memory {
@@ -122,7 +124,9 @@ impl DockerDriver {
             {
                 Err(error)
             }
-            _ if is_in_project && is_unexpected => Ok(Cause::Exit(self.check_stop_signal(&id, ended).await)),
+            _ if (is_in_project || is_job) && is_unexpected => {
+                Ok(Cause::Exit(self.check_stop_signal(&id, ended).await))
+            }
             _ => Ok(Cause::Exit(ended)),
         }
     }

@@ -39,7 +39,7 @@ impl DockerDriver {
         Ok(has_restarted && self.engine.stops_containers_on_restart().await?)
     }
 
-    /// For a container of a project, which the agent has not stopped itself.
+    /// For a container of a project or a job, which the agent has not stopped itself.
     pub(super) async fn check_stop_signal(&self, id: &str, ended: Ended) -> Ended {
         if ended.exit.code == Some(0)
             && let Some(ended_at) = ended.at
