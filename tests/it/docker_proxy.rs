@@ -21,6 +21,7 @@ pub const WAIT: Call = ("POST", "/wait");
 pub const STOP: Call = ("POST", "/stop");
 pub const REMOVE: Call = ("DELETE", "");
 pub const INFO: Call = ("GET", "/info");
+pub const EVENTS: Call = ("GET", "/events");
 pub const DEFAULT_NETWORK: Call = ("GET", "/networks/bridge");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +51,8 @@ struct Shared {
     requests: Mutex<Vec<Vec<u8>>>,
     action: Mutex<Option<(Call, Action)>>,
     engine_started_at: Mutex<Option<Timestamp>>,
+    lacks_default_network: AtomicBool,
+    events: Mutex<Option<Vec<Value>>>,
 }
 
 impl DockerProxy {
@@ -94,6 +97,16 @@ impl DockerProxy {
         *self.shared.engine_started_at.lock().unwrap() = Some(at);
     }
 
+    /// As with `"bridge": "none"`.
+    pub fn hide_default_network(&self) {
+        self.shared.lacks_default_network.store(true, Ordering::SeqCst);
+    }
+
+    /// Answers every query of events with these.
+    pub fn report_events(&self, events: Vec<Value>) {
+        *self.shared.events.lock().unwrap() = Some(events);
+    }
+
     /// How often the call was made so far.
     pub fn count(&self, call: Call) -> usize {
         self.shared.requests.lock().unwrap().iter().filter(|request| is_call(request, call)).count()
@@ -135,6 +148,15 @@ impl Shared {
             let options = json!({"com.docker.network.bridge.default_bridge": "true"});
             return respond(client, "200 OK", &json!({"Created": at.to_string(), "Options": options}));
         }
+        if is_call(&request, DEFAULT_NETWORK) && self.lacks_default_network.load(Ordering::SeqCst) {
+            return respond(client, "404 Not Found", &json!({"message": "network bridge not found"}));
+        }
+        if is_call(&request, EVENTS)
+            && let Some(events) = &*self.events.lock().unwrap()
+        {
+            let lines: String = events.iter().map(|event| event.to_string() + "\n").collect();
+            return respond(client, "200 OK", &lines);
+        }
         let mut engine = UnixStream::connect(image::socket())?;
         self.streams.lock().unwrap().push(engine.try_clone()?);
         engine.write_all(&request)?;
@@ -163,7 +185,7 @@ impl Shared {
     }
 }
 
-fn respond(client: &mut UnixStream, status: &str, body: &Value) -> std::io::Result<()> {
+fn respond(client: &mut UnixStream, status: &str, body: &impl ToString) -> std::io::Result<()> {
     let (head, body) = (format!("HTTP/1.1 {status}\r\nContent-Type: application/json"), body.to_string());
     write!(client, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }

@@ -26,7 +26,7 @@ const OPEN_FILES: (i64, i64) = (65_536, 524_288);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EngineInfo {
-    major_version: u32,
+    pub(super) major_version: u32,
     log_driver: String,
     cpus: Option<i64>,
     /// Whether the engine runs without root. Its networks are then hidden from the host.

@@ -112,7 +112,7 @@ impl DockerDriver {
         let is_unexpected = !self.kill_deadlines.contains(&handle.task);
         let was_restarted = match (watch.was_down, is_unexpected) {
             (true, _) => self.engine.stops_containers_on_restart().await,
-            (false, true) => self.may_have_stopped_for_restart(&ended).await,
+            (false, true) => self.may_have_stopped_for_restart(&id, &ended).await,
             (false, false) => Ok(false),
         };
         match was_restarted {

@@ -6,12 +6,13 @@ use std::time::Duration;
 use platformd::agent::driver::{DriverError, Ended, TaskDriver, TaskHandle};
 use platformd::domain::Timestamp;
 use platformd::env::{Clock as _, SystemClock};
-use platformd::testkit::image::docker;
+use platformd::testkit::image::{docker, is_podman};
+use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{container_id, runtime};
-use crate::docker_proxy::{DEFAULT_NETWORK, DockerProxy, Fault, INFO, WAIT};
+use crate::docker_proxy::{DEFAULT_NETWORK, DockerProxy, EVENTS, Fault, INFO, WAIT};
 use crate::drivers::suite::{TestRuntime as _, clean_up, start, wait_for_end, within};
 
 /// Returns only when the engine shows the container as ended.
@@ -158,4 +159,29 @@ async fn clock_that_was_set_back_is_no_restart() {
     proxy.report_engine_start(now().plus(Duration::from_hours(1)));
     let handle = start(&driver, &runtime.launch("exit 0")).await;
     assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
+}
+
+#[tokio::test]
+async fn restart_without_a_default_network_is_no_success() {
+    let Some(runtime) = runtime().await else { return };
+    let handle = start(&runtime.driver(), &runtime.launch("exit 0")).await;
+    docker(&["wait", container_id(&handle)]).unwrap();
+    let (proxy, restarted) = runtime.connect_through_proxy().await;
+    let code = async || wait_for_end(&restarted, &handle).await.exit.code;
+    proxy.hide_default_network();
+    assert_eq!(code().await, Some(0), "the engine has not restarted");
+
+    let event = |action, id| json!({"Type": "container", "Action": action, "Actor": {"ID": id}});
+    let (own, after_restart) = (container_id(&handle), (is_podman() || has_live_restore()).then_some(0));
+    for (events, expected, case) in [
+        (vec![], after_restart, "a new engine"),
+        (vec![event("start", "other"), event("archive-path", own)], after_restart, "later events"),
+        (vec![event("start", own)], Some(0), "the end is not logged yet"),
+        (vec![event("die", own)], Some(0), "the end is logged"),
+        (vec![event("exec_die", "other"); 250], Some(0), "other events have displaced it"),
+    ] {
+        proxy.report_events(events);
+        proxy.inject(EVENTS, Fault::NotReceived);
+        assert_eq!(code().await, expected, "{case}");
+    }
 }
