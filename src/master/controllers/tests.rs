@@ -2,6 +2,7 @@
 
 mod bursts;
 mod drains;
+mod image_removals;
 mod level;
 pub(super) mod stalled_log;
 

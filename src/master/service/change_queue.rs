@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::edits::{InstancesToKill, earlier_deployment, idempotent_result, plan, requested_spec};
 use super::groups::{Edits, GroupEdit};
+use super::stored_images::PendingRemoval;
 use super::{
     DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions, authorization,
 };
@@ -95,7 +96,7 @@ pub(super) struct ChangeQueue {
     pub(super) service_ports: (u16, u16),
     keyring: Keyring,
     /// Held while a log entry is planned and recorded.
-    pub(super) planning_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) planning_lock: Arc<tokio::sync::Mutex<PendingRemoval>>,
 }
 
 impl ChangeQueue {
@@ -143,8 +144,14 @@ impl ChangeQueue {
     }
 
     /// Plans waiting requests and records them in one log entry.
-    async fn record_entry(self: Arc<Self>, _lock: OwnedMutexGuard<()>) {
+    async fn record_entry(self: Arc<Self>, mut lock: OwnedMutexGuard<PendingRemoval>) {
         let waiting = std::mem::take(&mut *self.waiting.lock());
+        if let Err(error) = lock.settle(&*self.store).await {
+            for request in waiting {
+                let _client_may_have_left = request.outcome.send(Err(error.clone()));
+            }
+            return;
+        }
         let (view, now) = (self.store.snapshot(), Timestamp::from_millis(self.clock.now_millis()));
         let (service_ports, keyring) = (self.service_ports, self.keyring.clone());
         let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| it.change.change.is_small(&view));

@@ -234,6 +234,8 @@ impl ClusterService {
             let known = state.jobs.get(id);
             authorization::job(&caller.access, &state, id)?;
             let content = check_job(caller, &state, id, plan(known.map(|row| &**row))?, &Planned::default())?;
+            let _images =
+                self.hold_images(known.map(|row| &row.definition.spec), &content.definition.spec).await?;
             if self.put(caller, id, known.map(|row| row.changed_at), Some(content)).await? {
                 let state = self.store.snapshot();
                 return state.jobs.get(id).cloned().ok_or_else(|| JobError::UnknownJob(id.clone()));

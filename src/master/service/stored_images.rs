@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use tokio::sync::MutexGuard;
+
 use super::{Caller, ClusterService, ServiceError};
+use platformd_base::store::{ProposeError, StateStore};
 use platformd_core::domain::stored_image::STORED_IMAGES_MAX;
 use platformd_core::domain::{Blob, RunSpec, Timestamp, format_size};
 use platformd_core::planner::stored_images::{ImageRemovals, images_to_remove};
@@ -24,7 +27,62 @@ pub(super) fn check(
     }
 }
 
+/// Whether the log may hold a removal of images that the state does not show yet. An entry can still be committed after its
+/// proposal has timed out, or its client has left.
+#[derive(Default)]
+pub(super) struct PendingRemoval(bool);
+
+impl PendingRemoval {
+    /// Afterwards, the stored images stay for as long as the caller holds the planning lock.
+    pub(super) async fn settle(&mut self, store: &dyn StateStore) -> Result<(), ServiceError> {
+        if self.0 {
+            wait_for_earlier_entries(store).await?;
+            self.0 = false;
+        }
+        Ok(())
+    }
+
+    async fn propose(&mut self, store: &dyn StateStore, commands: Vec<Command>) -> Result<(), ServiceError> {
+        self.0 = true;
+        store.propose(commands, None).await?;
+        self.0 = false;
+        Ok(())
+    }
+}
+
+/// Records an entry without effect, which is applied after all others.
+async fn wait_for_earlier_entries(store: &dyn StateStore) -> Result<(), ServiceError> {
+    match store.propose(vec![Command::RemoveImages { images: Vec::new() }], None).await {
+        Ok(_) => Ok(()),
+        // The request itself has had no effect.
+        Err(ProposeError::OutcomeUnknown(reason)) => Err(ServiceError::Unavailable(reason)),
+        Err(error) => Err(error.into()),
+    }
+}
+
 impl ClusterService {
+    /// Until the result is dropped, the state shows every definition that names a stored image.
+    async fn lock_for_removal(&self) -> Result<MutexGuard<'_, PendingRemoval>, ServiceError> {
+        let removal = self.changes.planning_lock.lock().await;
+        wait_for_earlier_entries(&*self.store).await?;
+        Ok(removal)
+    }
+
+    /// Keeps the images of `spec` until the result is dropped. For definitions that do not pass the queue of changes.
+    pub(super) async fn hold_images(
+        &self,
+        current: Option<&RunSpec>,
+        spec: &RunSpec,
+    ) -> Result<Option<MutexGuard<'_, PendingRemoval>>, ServiceError> {
+        if spec.stored_images().next().is_none() {
+            return Ok(None);
+        }
+        let mut removal = self.changes.planning_lock.lock().await;
+        removal.settle(&*self.store).await?;
+        check(&self.store.snapshot(), current, spec)?;
+        Ok(Some(removal))
+    }
+
     /// The images that must go for this one.
     pub(crate) fn check_image_fits(
         &self,
@@ -57,13 +115,11 @@ impl ClusterService {
         config: Blob,
         layers: Vec<Blob>,
     ) -> Result<(), ServiceError> {
-        // No deployment is planned meanwhile that could name an image which is deleted.
-        let _planning = Arc::clone(&self.changes.planning_lock).lock_owned().await;
+        let mut removal = self.lock_for_removal().await?;
         let blobs = [layers.as_slice(), &[config]].concat();
         let ImageRemovals { images, .. } = self.check_image_fits(&self.store.snapshot(), &name, &blobs)?;
         let commands = vec![Command::RemoveImages { images }, Command::StoreImage { name, config, layers }];
-        self.store.propose(caller.attribute(commands), None).await?;
-        Ok(())
+        removal.propose(&*self.store, caller.attribute(commands)).await
     }
 
     pub(crate) async fn remove_unused_images(&self) -> Result<(), ServiceError> {
@@ -76,10 +132,9 @@ impl ClusterService {
         {
             return Ok(());
         }
-        let _planning = Arc::clone(&self.changes.planning_lock).lock_owned().await;
+        let mut removal = self.lock_for_removal().await?;
         let images = find(self.store.snapshot(), now);
         tracing::info!(count = images.len(), "deleting unused images");
-        self.store.propose(vec![Command::RemoveImages { images }], None).await?;
-        Ok(())
+        removal.propose(&*self.store, vec![Command::RemoveImages { images }]).await
     }
 }

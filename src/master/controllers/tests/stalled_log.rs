@@ -24,6 +24,10 @@ impl Log {
         *self.uncommitted.lock() = Some(Vec::new());
     }
 
+    pub(super) fn has_uncommitted(&self, matches: impl Fn(&Command) -> bool) -> bool {
+        self.uncommitted.lock().iter().flatten().flat_map(|entry| &entry.0).any(matches)
+    }
+
     pub(crate) fn commit(&self) {
         for (commands, proposer) in self.uncommitted.lock().take().unwrap() {
             let _may_have_given_up = proposer.send(self.store.record(commands));
@@ -72,8 +76,7 @@ async fn stalled_at_creation() -> Cluster {
     for _ in 0..10 {
         cluster.log.stall();
         cluster.advance(SECOND).await;
-        let creates = |entry: &Entry| entry.0.iter().any(|it| matches!(it, Command::CreateInstances { .. }));
-        if cluster.log.uncommitted.lock().iter().flatten().any(creates) {
+        if cluster.log.has_uncommitted(|it| matches!(it, Command::CreateInstances { .. })) {
             return cluster;
         }
         cluster.log.commit();
