@@ -104,6 +104,7 @@ impl DockerDriver {
         let is_in_project = label(super::project_network::LABEL_NETWORK).is_some();
         let is_job = label(super::LABEL_APP)
             .is_some_and(|app| matches!(AppId::from_label(app).owner(), Owner::Run(_)));
+        let stop_signal = found.inspect.config.as_ref().and_then(|config| config.stop_signal.clone());
         let id = found.id.clone();
         let ended = self.describe_end(handle, found).await;
         if ended.exit.out_of_memory {
@@ -125,7 +126,7 @@ impl DockerDriver {
                 Err(error)
             }
             _ if (is_in_project || is_job) && is_unexpected => {
-                Ok(Cause::Exit(self.check_stop_signal(&id, ended).await))
+                self.check_stop_signal(&id, stop_signal.as_deref(), ended).await.map(Cause::Exit)
             }
             _ => Ok(Cause::Exit(ended)),
         }

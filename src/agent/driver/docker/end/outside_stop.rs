@@ -5,7 +5,6 @@ use std::time::Duration;
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use tokio::time::timeout;
 
 use super::super::engine::{CallError, QUERY_TIMEOUT, within};
 use super::DockerDriver;
@@ -13,14 +12,19 @@ use crate::driver::Ended;
 use platformd_base::env::{Clock as _, SystemClock};
 use platformd_core::domain::{Exit, Timestamp};
 
-/// INT, QUIT, TERM and WINCH, which images have as their stop signals. Others make a program reload.
-const STOP_SIGNALS: [i32; 4] = [2, 3, 15, 28];
+/// The names of Linux's signals, from number 1 on.
+const SIGNAL_NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
+    TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+const REAL_TIME_SIGNALS: [(&str, i32); 2] = [("RTMIN", 34), ("RTMAX", 64)];
+/// INT and TERM. Others make a program reload or print its threads, unless one is the stop signal of its container.
+const STOP_SIGNALS: [i32; 2] = [2, 15];
 /// How long before its end a container may have got the signal.
 const SHUTDOWN_SECONDS_MAX: i64 = 300;
-const EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after the end the engine may log the signal.
+const EVENT_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Docker keeps 256 events, and omits those that are newer than the query. A longer list may lack earlier ones.
 const COMPLETE_EVENTS_MAX: usize = 128;
-/// Podman has lower version numbers, and may keep no events at all.
+/// Podman has lower version numbers, and its events name no signal, if it keeps any.
 const DOCKER_VERSION_MIN: u32 = 17;
 const DEFAULT_BRIDGE_OPTION: &str = "com.docker.network.bridge.default_bridge";
 
@@ -40,11 +44,10 @@ impl DockerDriver {
         id: &str,
         ended: &Ended,
     ) -> Result<bool, CallError> {
+        // A time in the future means that the clock was set back.
+        let Some(ended_at) = ended.at.filter(|at| *at <= now()) else { return Ok(false) };
         let has_restarted = match self.engine_started_at().await {
-            // A start in the future means that the clock was set back.
-            Ok(started_at) => ended.at.zip(started_at).is_some_and(|(ended_at, started_at)| {
-                ended_at < started_at && started_at.as_millis() <= SystemClock.now_millis()
-            }),
+            Ok(started_at) => started_at.is_some_and(|at| ended_at < at && at <= now()),
             Err(CallError::NotFound(_)) => self.has_forgotten(id).await?,
             Err(error) => return Err(error),
         };
@@ -52,15 +55,26 @@ impl DockerDriver {
     }
 
     /// For a container of a project or a job, which the agent has not stopped itself.
-    pub(super) async fn check_stop_signal(&self, id: &str, ended: Ended) -> Ended {
-        if ended.exit.code == Some(0)
-            && let Some(ended_at) = ended.at
-            && let Ok(signal @ Some(_)) = timeout(EVENTS_TIMEOUT, self.stop_signal(id, ended_at)).await
-        {
-            let message = "Container was stopped through Docker".to_owned();
-            return Ended { exit: Exit { signal, ..Exit::default() }, message, ..ended };
+    /// Fails if the engine must be asked again.
+    pub(super) async fn check_stop_signal(
+        &self,
+        id: &str,
+        own_signal: Option<&str>,
+        ended: Ended,
+    ) -> Result<Ended, CallError> {
+        let Some(ended_at) = ended.at.filter(|_| ended.exit.code == Some(0)) else { return Ok(ended) };
+        match self.find_stop_signal(id, own_signal.and_then(signal_number), ended_at).await {
+            Ok(signal @ Some(_)) => {
+                let message = "Container was stopped through Docker".to_owned();
+                Ok(Ended { exit: Exit { signal, ..Exit::default() }, message, ..ended })
+            }
+            Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_))) => Err(error),
+            Ok(None) | Err(_) => Ok(ended),
         }
-        ended
+    }
+
+    async fn is_podman(&self) -> Result<bool, CallError> {
+        Ok(self.engine_info().await?.major_version < DOCKER_VERSION_MIN)
     }
 
     /// Docker creates its default network anew at each start. `None` for Podman, whose containers outlive its service.
@@ -72,10 +86,10 @@ impl DockerDriver {
 
     /// For an engine without a default network. Docker keeps its events in memory, so a restart forgets them.
     async fn has_forgotten(&self, id: &str) -> Result<bool, CallError> {
-        if self.engine_info().await?.major_version < DOCKER_VERSION_MIN {
+        if self.is_podman().await? {
             return Ok(false);
         }
-        let options = events_since(1).build();
+        let options = events_between(1, now()).build();
         let events = self.engine.docker()?.events(Some(options)).take(COMPLETE_EVENTS_MAX + 1);
         let events: Vec<EventMessage> = within(QUERY_TIMEOUT, events.try_collect()).await?;
         let shows_it_run = |event: &EventMessage| {
@@ -85,23 +99,59 @@ impl DockerDriver {
         Ok(events.len() <= COMPLETE_EVENTS_MAX && !events.iter().any(shows_it_run))
     }
 
-    async fn stop_signal(&self, id: &str, ended_at: Timestamp) -> Option<i32> {
-        let since = ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX;
-        let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
-        let options = events_since(since).filters(&filters).build();
-        let mut events = self.engine.docker().ok()?.events(Some(options));
-        loop {
-            let signal = events.next().await?.ok()?.actor?.attributes?.get("signal")?.parse().ok()?;
-            if STOP_SIGNALS.contains(&signal) {
-                return Some(signal);
-            }
+    async fn find_stop_signal(
+        &self,
+        id: &str,
+        own_signal: Option<i32>,
+        ended_at: Timestamp,
+    ) -> Result<Option<i32>, CallError> {
+        if self.is_podman().await? {
+            return Ok(None);
         }
+        let since = ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX;
+        // The clock of an engine in a virtual machine may be far behind.
+        let until = now().min(ended_at.plus(EVENT_DELAY_MAX));
+        let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
+        let options = events_between(since, until).filters(&filters).build();
+        let events = self.engine.docker()?.events(Some(options));
+        let events: Vec<EventMessage> = within(QUERY_TIMEOUT, events.try_collect()).await?;
+        let mut signals =
+            events.into_iter().filter_map(|event| event.actor?.attributes?.get("signal")?.parse().ok());
+        Ok(signals.find(|signal| STOP_SIGNALS.contains(signal) || own_signal == Some(*signal)))
     }
 }
 
-/// Past events only, so that the response ends.
-fn events_since(unix_seconds: i64) -> EventsOptionsBuilder {
-    let now = SystemClock.now_millis();
-    let until = format!("{}.{:03}000000", now / 1000, now % 1000);
-    EventsOptionsBuilder::default().since(&unix_seconds.to_string()).until(&until)
+fn now() -> Timestamp {
+    Timestamp::from_millis(SystemClock.now_millis())
+}
+
+/// The response ends when the clock of the engine has reached `until`.
+fn events_between(since_unix_seconds: i64, until: Timestamp) -> EventsOptionsBuilder {
+    let until = format!("{}.{:03}000000", until.as_millis() / 1000, until.as_millis() % 1000);
+    EventsOptionsBuilder::default().since(&since_unix_seconds.to_string()).until(&until)
+}
+
+/// Docker keeps the stop signal as it was written, but its events have numbers.
+fn signal_number(written: &str) -> Option<i32> {
+    let written = written.to_uppercase();
+    let name = written.trim_start_matches("SIG");
+    for (base_name, base) in REAL_TIME_SIGNALS {
+        if let Some(offset) = name.strip_prefix(base_name) {
+            return base.checked_add(offset.parse().unwrap_or(0));
+        }
+    }
+    let known = SIGNAL_NAMES.split_whitespace().zip(1..).find(|(known, _)| *known == name);
+    known.map(|(_, number)| number).or_else(|| name.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::signal_number;
+
+    #[test]
+    fn reads_stop_signals_as_docker_does() {
+        let written = ["SIGQUIT", "usr1", "SIGWINCH", "SIGPWR", "12", "SIGRTMIN+3", "RTMAX-1", "RTMIN"];
+        assert_eq!(written.map(signal_number), [3, 10, 28, 30, 12, 37, 63, 34].map(Some));
+        assert_eq!(["", "SIGNAL"].map(signal_number), [None, None]);
+    }
 }
