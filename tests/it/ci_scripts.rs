@@ -62,6 +62,25 @@ fn test_that_does_not_run_fails_ci_unless_it_is_listed() {
     }
 }
 
+#[test]
+fn second_run_of_the_tests_builds_in_the_mode_of_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let cargo = r#"mkdir -p "$CARGO_TARGET_DIR/debug/incremental"; echo "incremental: ${CARGO_INCREMENTAL:-default}""#;
+    write_script(&dir.path().join("cargo"), cargo);
+    write_script(&dir.path().join("promtool"), "");
+    let first_line = || {
+        let mut command = script("test");
+        command.env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()));
+        command.env("CARGO_TARGET_DIR", dir.path()).env_remove("CARGO_INCREMENTAL");
+        let mut process = Process::spawn(command);
+        assert!(process.wait().success(), "{}", process.text());
+        process.text().lines().next().unwrap().to_owned()
+    };
+    assert_eq!([first_line(), first_line()], ["incremental: 0", "incremental: 0"]);
+    std::fs::create_dir(dir.path().join("debug/incremental/platformd-1")).unwrap();
+    assert_eq!(first_line(), "incremental: default");
+}
+
 fn start_stress(dir: &Path, arguments: &[&str]) -> Process {
     write_script(&dir.join("tests"), TESTS);
     let mut command = script("stress");

@@ -9,6 +9,7 @@ unset PLATFORMD_TOKEN PLATFORMD_CONTEXT
 # The disk of this machine may be nearly full.
 export PLATFORMD_DISK_WARNING=100
 PATH=$PATH:/usr/sbin:/sbin
+. .ci/incremental
 stop() {
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
     wait
