@@ -66,7 +66,8 @@ export HOME=$dir PODMAN_IGNORE_CGROUPSV1_WARNING=1
 mkdir -p "$HOME/.config/containers"
 echo '{"default": [{"type": "insecureAcceptAnything"}]}' >"$HOME/.config/containers/policy.json"
 trap 'podman rm --all --force --time 0 >/dev/null 2>&1 || true; umount --lazy "$dir/storage"; stop' EXIT
-podman system service --time 0 "$DOCKER_HOST" >"$dir/podman.log" 2>&1 &
+# After a kill for memory, conmon leaves a file in the working directory.
+env --chdir "$dir" podman system service --time 0 "$DOCKER_HOST" >"$dir/podman.log" 2>&1 &
 pids+=($!)
 # For the test of an agent without root.
 chmod 711 "$dir"
