@@ -154,7 +154,12 @@ impl Engine {
             Some(docker) => docker.clone(),
             None => create_client(&self.socket, &self.version)?,
         };
-        let version = common_version(&within(CONNECT_TIMEOUT, docker.version()).await?);
+        let version = match within(CONNECT_TIMEOUT, docker.version()).await {
+            Err(CallError::NotConnected(reason)) => {
+                return Err(CallError::NotConnected(format!("cannot connect to {}: {reason}", self.socket)));
+            }
+            response => common_version(&response?),
+        };
         let version =
             version.ok_or_else(|| CallError::Refused("the engine has no API version".to_owned()))?;
         self.version.store(Some(Arc::new(version)));
@@ -493,7 +498,8 @@ impl From<Error> for CallError {
             // Every call has its own connection, so the engine has received nothing.
             Error::SocketNotFoundError(_) => Self::NotConnected(error_chain(&error)),
             Error::HyperLegacyError { ref err } if err.is_connect() => {
-                Self::NotConnected(error_chain(&error))
+                // The outer errors only name the libraries.
+                Self::NotConnected(error_chain(std::error::Error::source(err).unwrap_or(err)))
             }
             other => Self::NoResponse(error_chain(&other)),
         }

@@ -185,3 +185,15 @@ async fn restart_without_a_default_network_is_no_success() {
         assert_eq!(code().await, expected, "{case}");
     }
 }
+
+#[tokio::test]
+async fn error_for_a_stopped_engine_names_its_socket() {
+    let Some(runtime) = runtime().await else { return };
+    let (proxy, driver) = runtime.connect_through_proxy().await;
+    let socket = proxy.path().display().to_string();
+    drop(proxy);
+    assert_eq!(
+        within(driver.check_available()).await.unwrap_err().to_string(),
+        format!("docker does not answer: cannot connect to {socket}: No such file or directory (os error 2)")
+    );
+}
