@@ -14,6 +14,7 @@ use crate::settings::AgentSettings;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+const PODMAN: &str = "Podman Engine";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -39,10 +40,17 @@ impl EngineVersion {
     /// Docker without root hides it.
     pub(crate) fn project_problem(&self) -> Option<&'static str> {
         self.components.iter().flatten().find_map(|component| match component.name.as_str() {
-            "Podman Engine" => Some("Compose projects do not run on Podman"),
+            PODMAN => Some("Compose projects do not run on Podman"),
             "rootlesskit" => Some("Compose projects do not run on Docker without root"),
             _ => None,
         })
+    }
+
+    /// Podman before 4.7 does not tell whether it has stopped a container.
+    pub(crate) fn can_report_stops(&self) -> bool {
+        let is_podman = self.components.iter().flatten().any(|component| component.name == PODMAN);
+        let numbers = self.version.split('.').map_while(|number| number.parse::<u32>().ok());
+        !is_podman || numbers.ge([4, 7])
     }
 }
 
@@ -68,4 +76,20 @@ fn get<T: DeserializeOwned>(socket: &Path, path: &str) -> io::Result<T> {
     let mut response = String::new();
     stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
     Ok(serde_json::from_str(response.split_once("\r\n\r\n").map_or("", |(_, body)| body))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Component, EngineVersion, PODMAN};
+
+    #[test]
+    fn only_old_podman_reports_no_stops() {
+        let reports = |name: &str, version: &str| {
+            let components = Some(vec![Component { name: name.to_owned() }]);
+            EngineVersion { version: version.to_owned(), components }.can_report_stops()
+        };
+        let versions = ["3.4.4", "4.6.2", "4.7.0-rc1", "4.9.4-rhel", "5.0.0"];
+        assert_eq!(versions.map(|version| reports(PODMAN, version)), [false, false, true, true, true]);
+        assert!(reports("Engine", "dev"));
+    }
 }

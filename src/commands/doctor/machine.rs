@@ -173,12 +173,20 @@ fn docker(agent: &AgentSettings) -> Finding {
     let path = engine::socket_of(agent);
     let shown = path.display();
     let fix = "install and start Docker or Podman, then restart the agent; or set runtime = \"process\"";
-    match engine::version(&path).map(|found| (found.project_problem(), found.version)) {
-        Ok((Some(problem), version)) => check.warning(
-            format!("version {version} answers at {shown}, but {problem}"),
+    match engine::version(&path).map(|found| (found.project_problem(), found)) {
+        Ok((Some(problem), found)) if !found.can_report_stops() => check.warning(
+            format!(
+                "version {} answers at {shown}, but {problem}, and a job that 'podman stop' ends can count as a success",
+                found.version
+            ),
+            "for jobs, upgrade Podman to 4.7 or later; for projects, install Docker, set docker-socket in [agent], and \
+             restart the agent",
+        ),
+        Ok((Some(problem), found)) => check.warning(
+            format!("version {} answers at {shown}, but {problem}", found.version),
             "for projects, install Docker, set docker-socket in [agent], and restart the agent",
         ),
-        Ok((None, version)) => check.ok(format!("version {version} answers at {shown}")),
+        Ok((None, found)) => check.ok(format!("version {} answers at {shown}", found.version)),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             check.not_checked(format!("cannot connect to {shown}: {error}"), "run this command as root")
         }
