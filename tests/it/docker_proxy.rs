@@ -12,7 +12,7 @@ use platformd::domain::Timestamp;
 use platformd::testkit::image;
 use serde_json::{Value, json};
 
-/// A request to the engine: its method, and the end of its path.
+/// A request to the engine: its method, and the end of its path, in which `*` stands for an id.
 pub type Call = (&'static str, &'static str);
 
 pub const CREATE: Call = ("POST", "/containers/create");
@@ -23,6 +23,7 @@ pub const REMOVE: Call = ("DELETE", "");
 pub const INFO: Call = ("GET", "/info");
 pub const EVENTS: Call = ("GET", "/events");
 pub const DEFAULT_NETWORK: Call = ("GET", "/networks/bridge");
+pub const PODMAN_INSPECT: Call = ("GET", "/libpod/containers/*/json");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -193,7 +194,9 @@ fn respond(client: &mut UnixStream, status: &str, body: &impl ToString) -> std::
 fn is_call(request: &[u8], (method, end): Call) -> bool {
     let request = String::from_utf8_lossy(request);
     let mut words = request.split([' ', '?']);
-    words.next() == Some(method) && words.next().is_some_and(|path| path.ends_with(end))
+    let (middle, end) = end.split_once('*').unwrap_or(("", end));
+    words.next() == Some(method)
+        && words.next().is_some_and(|path| path.contains(middle) && path.ends_with(end))
 }
 
 /// Reads until the end of the HTTP headers, and possibly a part of the body.

@@ -1,6 +1,7 @@
 //! Waits for containers to exit, and determines the cause.
 
 mod outside_stop;
+mod podman;
 
 use std::time::Duration;
 
@@ -113,7 +114,7 @@ impl DockerDriver {
         let is_unexpected = !self.kill_deadlines.contains(&handle.task);
         let was_restarted = match (watch.was_down, is_unexpected) {
             (true, _) => self.engine.stops_containers_on_restart().await,
-            (false, true) => self.may_have_stopped_for_restart(&id, &ended).await,
+            (false, true) => self.may_have_stopped_for_restart(&ended).await,
             (false, false) => Ok(false),
         };
         match was_restarted {

@@ -1,7 +1,8 @@
 //! Containers that end while the engine is unavailable.
 
+use std::fs::File;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use platformd::agent::driver::{DriverError, Ended, TaskDriver, TaskHandle};
 use platformd::domain::Timestamp;
@@ -171,15 +172,32 @@ async fn restart_without_a_default_network_is_no_success() {
     proxy.hide_default_network();
     assert_eq!(code().await, Some(0), "the engine has not restarted");
 
-    let event = |action, id| json!({"Type": "container", "Action": action, "Actor": {"ID": id}});
-    let (own, after_restart) = (container_id(&handle), (is_podman() || has_live_restore()).then_some(0));
-    for (events, expected, case) in [
-        (vec![], after_restart, "a new engine"),
-        (vec![event("start", "other"), event("archive-path", own)], after_restart, "later events"),
-        (vec![event("start", own)], Some(0), "the end is not logged yet"),
-        (vec![event("die", own)], Some(0), "the end is logged"),
-        (vec![event("exec_die", "other"); 250], Some(0), "other events have displaced it"),
+    let ended_at = wait_for_end(&restarted, &handle).await.at.unwrap();
+    let (earlier, later) = (ended_at.minus(Duration::from_hours(1)), now());
+    let just_before = ended_at.minus(Duration::from_secs(10));
+    let events = |count, at: Timestamp| {
+        vec![
+            json!({"Type": "container", "Action": "exec_die", "timeNano": at.as_millis() * 1_000_000});
+            count
+        ]
+    };
+    let after_restart = (is_podman() || has_live_restore()).then_some(0);
+    let pid_file = proxy.path().with_extension("pid");
+    for (events, started_at, expected, case) in [
+        (vec![], None, after_restart, "a new engine"),
+        (events(2, later), None, after_restart, "later events"),
+        (events(256, later), Some(later), after_restart, "a busy new engine"),
+        (events(256, later), Some(just_before), after_restart, "a new engine stops what a crash has left"),
+        (events(256, later), None, after_restart, "nothing tells when the engine started"),
+        (events(256, later), Some(earlier), Some(0), "a busy old engine"),
+        (events(1, just_before), None, Some(0), "the end is not logged yet"),
+        (events(1, just_before), Some(just_before), Some(0), "a task of the new engine"),
     ] {
+        let file = File::create(&pid_file).unwrap();
+        match started_at {
+            Some(at) => file.set_modified(UNIX_EPOCH + at.since(Timestamp::from_millis(0))).unwrap(),
+            None => std::fs::remove_file(&pid_file).unwrap(),
+        }
         proxy.report_events(events);
         proxy.inject(EVENTS, Fault::NotReceived);
         assert_eq!(code().await, expected, "{case}");

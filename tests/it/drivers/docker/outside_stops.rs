@@ -1,15 +1,30 @@
-//! Containers that an operator stops through Docker.
+//! Containers that an operator stops through Docker or Podman.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
-use platformd::agent::driver::{OutputRange, TaskDriver};
+use platformd::agent::driver::{OutputRange, TaskDriver, TaskHandle};
 use platformd::domain::{AppId, JobId, RunId};
 use platformd::testkit::image::{self, docker, is_podman};
 
 use super::{DockerDriver, container, container_id, runtime};
-use crate::docker_proxy::{EVENTS, Fault};
+use crate::docker_proxy::{EVENTS, Fault, PODMAN_INSPECT};
 use crate::drivers::suite::{TestRuntime as _, start, wait_for_end, within};
+
+fn run_of_job() -> AppId {
+    AppId::of_run(&JobId::parse("dump").unwrap(), &RunId::new("20270101000000Abcde"))
+}
+
+fn engine_version() -> Vec<u32> {
+    let version = docker(&["version", "--format", "{{.Server.Version}}"]).unwrap();
+    version.split('.').take(2).map(|number| number.parse().unwrap()).collect()
+}
+
+async fn wait_for_output(driver: &Arc<dyn TaskDriver>, handle: &TaskHandle) {
+    let range = OutputRange { follow: true, ..OutputRange::default() };
+    let mut output = within(driver.output(handle, range)).await.unwrap();
+    while within(output.next()).await.unwrap().unwrap().is_empty() {}
+}
 
 #[tokio::test]
 async fn job_that_docker_stops_is_no_success() {
@@ -19,7 +34,7 @@ async fn job_that_docker_stops_is_no_success() {
     let driver: Arc<dyn TaskDriver> =
         Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap());
     let (proxy, watcher) = runtime.connect_through_proxy().await;
-    let run = AppId::of_run(&JobId::parse("dump").unwrap(), &RunId::new("20270101000000Abcde"));
+    let run = run_of_job();
     for (owner, stop_signal, command, signal) in [
         (run.as_str(), "SIGTERM", ["stop", "-t=60"], Some(15)),
         (run.as_str(), "SIGUSR1", ["stop", "-t=60"], Some(10)),
@@ -33,19 +48,44 @@ async fn job_that_docker_stops_is_no_success() {
         launch.app = owner.to_owned();
         container(&mut launch).parameters.push(("stop-signal".to_owned(), stop_signal.to_owned()));
         let handle = start(&driver, &launch).await;
-        let range = OutputRange { follow: true, ..OutputRange::default() };
-        let mut output = within(driver.output(&handle, range)).await.unwrap();
-        while within(output.next()).await.unwrap().unwrap().is_empty() {}
+        wait_for_output(&driver, &handle).await;
 
         docker(&[command[0], command[1], container_id(&handle)]).unwrap();
-        proxy.inject(EVENTS, Fault::NotReceived);
+        proxy.inject(if is_podman() { PODMAN_INSPECT } else { EVENTS }, Fault::NotReceived);
         let exit = wait_for_end(&watcher, &handle).await.exit;
-        // The events of Podman name no signal.
-        let signal = signal.filter(|_| !is_podman());
-        assert_eq!(
-            (exit.code, exit.signal),
-            (signal.is_none().then_some(0), signal),
-            "{owner} after {command:?}"
-        );
+        let expected = if is_podman() {
+            // Podman records no signal, and before 4.7 no stop either.
+            let is_recorded = owner == run.as_str() && engine_version() >= vec![4, 7];
+            ((!is_recorded).then_some(0), None)
+        } else {
+            (signal.is_none().then_some(0), signal)
+        };
+        assert_eq!((exit.code, exit.signal), expected, "{owner} after {command:?}");
     }
+}
+
+#[tokio::test]
+async fn job_that_nobody_stops_is_a_success() {
+    let Some(runtime) = runtime().await else { return };
+    let driver = runtime.driver();
+    let mut launch = runtime.launch("exit 0");
+    launch.app = run_of_job().as_str().to_owned();
+    let handle = start(&driver, &launch).await;
+    assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
+}
+
+#[tokio::test]
+async fn job_that_works_on_after_a_signal_is_a_success() {
+    let Some(runtime) = runtime().await else { return };
+    let driver = runtime.driver();
+    // With Podman, only the time tells that the signal was harmless.
+    let seconds = if is_podman() { 15 } else { 0 };
+    let script = format!("trap 'sleep {seconds}; exit 0' HUP; echo ready; while :; do sleep 0.1; done");
+    let mut launch = runtime.launch(&script);
+    launch.app = run_of_job().as_str().to_owned();
+    let handle = start(&driver, &launch).await;
+    wait_for_output(&driver, &handle).await;
+    docker(&["kill", "--signal=HUP", container_id(&handle)]).unwrap();
+    docker(&["wait", container_id(&handle)]).unwrap();
+    assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
 }

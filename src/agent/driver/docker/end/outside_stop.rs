@@ -1,14 +1,16 @@
 //! Recognizes containers that the engine has stopped. A server exits with 0 then, and would count as finished.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::TryStreamExt as _;
 
 use super::super::engine::{CallError, QUERY_TIMEOUT, within};
-use super::DockerDriver;
+use super::{DockerDriver, podman};
 use crate::driver::Ended;
+use crate::past_lines::modified_at;
 use platformd_base::env::{Clock as _, SystemClock};
 use platformd_core::domain::{Exit, Timestamp};
 
@@ -22,11 +24,16 @@ const STOP_SIGNALS: [i32; 2] = [2, 15];
 const SHUTDOWN_SECONDS_MAX: i64 = 300;
 /// How long after the end the engine may log the signal.
 const EVENT_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Docker keeps 256 events, and omits those that are newer than the query. A longer list may lack earlier ones.
-const COMPLETE_EVENTS_MAX: usize = 128;
-/// Podman has lower version numbers, and its events name no signal, if it keeps any.
+/// After a crash, the next engine writes its pid file first, and then stops the containers that still run.
+const ENGINE_START_MAX: Duration = Duration::from_secs(60);
+/// Podman has lower version numbers.
 const DOCKER_VERSION_MIN: u32 = 17;
 const DEFAULT_BRIDGE_OPTION: &str = "com.docker.network.bridge.default_bridge";
+
+enum OutsideStop {
+    Docker { signal: i32 },
+    Podman,
+}
 
 /// For an end that no agent has seen, before a restart of the engine. Nothing tells whether the work was complete.
 pub(super) fn without_success(ended: Ended) -> Ended {
@@ -39,16 +46,12 @@ pub(super) fn without_success(ended: Ended) -> Ended {
 
 impl DockerDriver {
     /// A restart need not fail any call: systemd holds the connections to `docker.socket` for the next engine.
-    pub(super) async fn may_have_stopped_for_restart(
-        &self,
-        id: &str,
-        ended: &Ended,
-    ) -> Result<bool, CallError> {
+    pub(super) async fn may_have_stopped_for_restart(&self, ended: &Ended) -> Result<bool, CallError> {
         // A time in the future means that the clock was set back.
         let Some(ended_at) = ended.at.filter(|at| *at <= now()) else { return Ok(false) };
         let has_restarted = match self.engine_started_at().await {
             Ok(started_at) => started_at.is_some_and(|at| ended_at < at && at <= now()),
-            Err(CallError::NotFound(_)) => self.has_forgotten(id).await?,
+            Err(CallError::NotFound(_)) => self.may_have_started_after(ended_at).await?,
             Err(error) => return Err(error),
         };
         Ok(has_restarted && self.engine.stops_containers_on_restart().await?)
@@ -63,10 +66,14 @@ impl DockerDriver {
         ended: Ended,
     ) -> Result<Ended, CallError> {
         let Some(ended_at) = ended.at.filter(|_| ended.exit.code == Some(0)) else { return Ok(ended) };
-        match self.find_stop_signal(id, own_signal.and_then(signal_number), ended_at).await {
-            Ok(signal @ Some(_)) => {
+        match self.find_stop(id, own_signal.and_then(signal_number), ended_at).await {
+            Ok(Some(OutsideStop::Docker { signal })) => {
                 let message = "Container was stopped through Docker".to_owned();
-                Ok(Ended { exit: Exit { signal, ..Exit::default() }, message, ..ended })
+                Ok(Ended { exit: Exit { signal: Some(signal), ..Exit::default() }, message, ..ended })
+            }
+            Ok(Some(OutsideStop::Podman)) => {
+                let message = format!("{}, but 'podman stop' or 'podman kill' was used on it", ended.message);
+                Ok(Ended { exit: Exit::default(), message, ..ended })
             }
             Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_))) => Err(error),
             Ok(None) | Err(_) => Ok(ended),
@@ -84,29 +91,32 @@ impl DockerDriver {
         Ok(network.created.as_deref().filter(|_| is_default).and_then(Timestamp::parse))
     }
 
-    /// For an engine without a default network. Docker keeps its events in memory, so a restart forgets them.
-    async fn has_forgotten(&self, id: &str) -> Result<bool, CallError> {
+    /// For an engine without a default network. True unless something shows that it already ran at that time.
+    async fn may_have_started_after(&self, ended_at: Timestamp) -> Result<bool, CallError> {
         if self.is_podman().await? {
             return Ok(false);
         }
-        let options = events_between(1, now()).build();
-        let events = self.engine.docker()?.events(Some(options)).take(COMPLETE_EVENTS_MAX + 1);
-        let events: Vec<EventMessage> = within(QUERY_TIMEOUT, events.try_collect()).await?;
-        let shows_it_run = |event: &EventMessage| {
-            matches!(event.action.as_deref(), Some("start" | "die"))
-                && event.actor.as_ref().is_some_and(|actor| actor.id.as_deref() == Some(id))
-        };
-        Ok(events.len() <= COMPLETE_EVENTS_MAX && !events.iter().any(shows_it_run))
+        // Docker keeps its last 256 events in memory, so none is older than its start.
+        let mut events = self.engine.docker()?.events(Some(events_between(1, now()).build()));
+        let oldest = within(QUERY_TIMEOUT, events.try_next()).await?;
+        let oldest_at = oldest.and_then(|event| Some(Timestamp::from_millis(event.time_nano? / 1_000_000)));
+        if oldest_at.is_some_and(|at| at < ended_at) {
+            return Ok(false);
+        }
+        // By default, `docker.pid` is beside `docker.sock`, also without root.
+        let started_at = modified_at(&Path::new(&self.engine.socket).with_extension("pid"));
+        Ok(started_at.is_none_or(|at| ended_at < at.plus(ENGINE_START_MAX)))
     }
 
-    async fn find_stop_signal(
+    async fn find_stop(
         &self,
         id: &str,
         own_signal: Option<i32>,
         ended_at: Timestamp,
-    ) -> Result<Option<i32>, CallError> {
+    ) -> Result<Option<OutsideStop>, CallError> {
         if self.is_podman().await? {
-            return Ok(None);
+            let was_stopped = podman::was_stopped(&self.engine.socket, id, ended_at).await?;
+            return Ok(was_stopped.then_some(OutsideStop::Podman));
         }
         let since = ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX;
         // The clock of an engine in a virtual machine may be far behind.
@@ -117,7 +127,8 @@ impl DockerDriver {
         let events: Vec<EventMessage> = within(QUERY_TIMEOUT, events.try_collect()).await?;
         let mut signals =
             events.into_iter().filter_map(|event| event.actor?.attributes?.get("signal")?.parse().ok());
-        Ok(signals.find(|signal| STOP_SIGNALS.contains(signal) || own_signal == Some(*signal)))
+        let signal = signals.find(|signal| STOP_SIGNALS.contains(signal) || own_signal == Some(*signal));
+        Ok(signal.map(|signal| OutsideStop::Docker { signal }))
     }
 }
 
