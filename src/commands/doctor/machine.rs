@@ -176,7 +176,7 @@ fn docker(agent: &AgentSettings) -> Finding {
     match engine::version(&path).map(|found| (found.project_problem(), found)) {
         Ok((Some(problem), found)) if !found.can_report_stops() => check.warning(
             format!(
-                "version {} answers at {shown}, but {problem}, and a job that 'podman stop' ends can count as a success",
+                "version {} answers at {shown}, but {problem}, and an interrupted job can count as a success",
                 found.version
             ),
             "for jobs, upgrade Podman to 4.7 or later; for projects, install Docker, set docker-socket in [agent], and \
