@@ -1,5 +1,6 @@
 //! Tests of the Docker driver with a real engine. Without one, they are skipped, except on CI.
 
+mod followers;
 mod outages;
 mod outside_stops;
 

@@ -11,6 +11,8 @@ use super::engine::{CallError, QUERY_TIMEOUT, within};
 
 /// The engine is slow to describe itself, and its settings change only when it restarts.
 const INFO_AGE_MAX: Duration = Duration::from_secs(30);
+/// Podman has lower version numbers.
+const DOCKER_VERSION_MIN: u32 = 17;
 /// Log drivers whose files would grow without a limit. Podman does not name its driver, and ignores options that
 /// the driver does not have.
 const FILE_LOG_DRIVERS: [&str; 2] = ["json-file", ""];
@@ -26,7 +28,7 @@ const OPEN_FILES: (i64, i64) = (65_536, 524_288);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EngineInfo {
-    pub(super) major_version: u32,
+    major_version: u32,
     log_driver: String,
     cpus: Option<i64>,
     /// Whether the engine runs without root. Its networks are then hidden from the host.
@@ -67,6 +69,10 @@ impl DockerDriver {
             Ok::<_, CallError>(info)
         };
         within(QUERY_TIMEOUT, ask_once).await
+    }
+
+    pub(super) async fn is_podman(&self) -> Result<bool, CallError> {
+        Ok(self.engine_info().await?.major_version < DOCKER_VERSION_MIN)
     }
 
     /// Asks the engine for the settings of the image, unless they are given. Returns the user of the container and the

@@ -1,11 +1,11 @@
-//! What the engine's description of a container says about its life.
+//! What the engine's description of a container says about its life and its addresses.
 
 use std::path::Path;
 
 use bollard::models::{ContainerInspectResponse, ContainerState};
 
 use crate::driver::rotation;
-use platformd_core::domain::Timestamp;
+use platformd_core::domain::{Sorting as _, Timestamp};
 
 /// Docker's value for an unset time.
 pub(super) const UNSET_TIME: &str = "0001-01-01T00:00:00Z";
@@ -29,4 +29,15 @@ pub(super) fn has_ended(inspect: &ContainerInspectResponse) -> bool {
 pub(super) fn output_kept_since(inspect: &ContainerInspectResponse) -> Option<Timestamp> {
     let started_at = Timestamp::parse(inspect.state.as_ref()?.started_at.as_deref()?)?;
     rotation::kept_since(Path::new(inspect.log_path.as_deref()?), started_at)
+}
+
+pub(super) fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {
+    let networks = inspect.network_settings.as_ref().and_then(|settings| settings.networks.as_ref());
+    let mut found: Vec<String> = networks
+        .into_iter()
+        .flat_map(|networks| networks.values().filter_map(|network| network.ip_address.clone()))
+        .filter(|address| !address.is_empty())
+        .collect();
+    found.order();
+    found
 }

@@ -15,6 +15,7 @@ mod credentials;
 mod end;
 mod engine;
 mod engine_images;
+mod followers;
 mod host_volumes;
 mod image_files;
 mod image_mounts;
@@ -54,8 +55,9 @@ pub use self::allow::Allow;
 pub(crate) use self::create::SANDBOX_INSIDE;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, unavailable};
+use self::followers::Followers;
 use self::images::Images;
-use self::inspection::{UNSET_TIME, has_ended, has_run};
+use self::inspection::{UNSET_TIME, addresses, has_ended, has_run};
 use self::name_server::FirewallCheck;
 use self::project_network::MayHaveNetworks;
 pub use self::project_network::ProjectSettings;
@@ -140,6 +142,7 @@ pub struct DockerDriver {
     host_mounts: RwLock<()>,
     images: Arc<Images>,
     kill_deadlines: KillDeadlines,
+    followers: Followers,
     /// Tasks that this driver has started, and whose end it has not seen.
     started: Mutex<BTreeSet<TaskId>>,
     info: CachedInfo,
@@ -186,6 +189,7 @@ impl DockerDriver {
             starts: Semaphore::new(STARTS_PER_PROCESSOR * processors),
             host_mounts: RwLock::default(),
             kill_deadlines: KillDeadlines::default(),
+            followers: Followers::default(),
             started: Mutex::default(),
             info: CachedInfo::default(),
             may_have_networks: MayHaveNetworks::default(),
@@ -392,6 +396,7 @@ impl DockerDriver {
     }
 
     async fn remove_task(&self, handle: &TaskHandle) -> Result<(), DriverError> {
+        self.wait_for_followers(&handle.task).await;
         match self.find(handle).await {
             Ok(found) => match self.images.volumes.remove_container(&found).await {
                 Ok(()) | Err(CallError::NotFound(_)) => {}
@@ -513,9 +518,9 @@ impl TaskDriver for DockerDriver {
     ) -> BoxFuture<'a, Result<OutputStream, DriverError>> {
         async move {
             let found = self.find(handle).await?;
-            self.engine
-                .output(&found.id, range)
-                .map_err(|error| error.into_driver_error("cannot read the output"))
+            let output = self.engine.output(&found.id, range);
+            let output = output.map_err(|error| error.into_driver_error("cannot read the output"))?;
+            Ok(if range.follow { self.followers.track(&handle.task, output) } else { output })
         }
         .boxed()
     }
@@ -584,15 +589,4 @@ fn is_started_by(agent: &AgentId, task: &TaskId, inspect: &ContainerInspectRespo
     let has_label =
         |name, value: &str| labels.and_then(|labels| labels.get(name)).is_some_and(|found| found == value);
     has_label(LABEL_AGENT, agent.as_str()) && has_label(LABEL_TASK, task.as_str())
-}
-
-fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {
-    let networks = inspect.network_settings.as_ref().and_then(|settings| settings.networks.as_ref());
-    let mut found: Vec<String> = networks
-        .into_iter()
-        .flat_map(|networks| networks.values().filter_map(|network| network.ip_address.clone()))
-        .filter(|address| !address.is_empty())
-        .collect();
-    found.order();
-    found
 }

@@ -26,8 +26,6 @@ const SHUTDOWN_SECONDS_MAX: i64 = 300;
 const EVENT_DELAY_MAX: Duration = Duration::from_secs(5);
 /// After a crash, the next engine writes its pid file first, and then stops the containers that still run.
 const ENGINE_START_MAX: Duration = Duration::from_secs(60);
-/// Podman has lower version numbers.
-const DOCKER_VERSION_MIN: u32 = 17;
 const DEFAULT_BRIDGE_OPTION: &str = "com.docker.network.bridge.default_bridge";
 
 enum OutsideStop {
@@ -78,10 +76,6 @@ impl DockerDriver {
             Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_))) => Err(error),
             Ok(None) | Err(_) => Ok(ended),
         }
-    }
-
-    async fn is_podman(&self) -> Result<bool, CallError> {
-        Ok(self.engine_info().await?.major_version < DOCKER_VERSION_MIN)
     }
 
     /// Docker creates its default network anew at each start. `None` for Podman, whose containers outlive its service.
