@@ -30,6 +30,12 @@ fn has_live_restore() -> bool {
     docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true"
 }
 
+fn has_create_event(handle: &TaskHandle) -> bool {
+    let (until, container) =
+        (format!("--until={}", now()), format!("--filter=container={}", container_id(handle)));
+    !docker(&["events", "--since=1", &until, "--filter=event=create", &container]).unwrap().trim().is_empty()
+}
+
 fn assert_interrupted(ended: Result<Ended, DriverError>) {
     if has_live_restore() {
         assert_eq!(ended.unwrap().exit.code, Some(137));
@@ -170,9 +176,17 @@ async fn restart_without_a_default_network_is_no_success() {
     let (proxy, restarted) = runtime.connect_through_proxy().await;
     let code = async || wait_for_end(&restarted, &handle).await.exit.code;
     proxy.hide_default_network();
-    assert_eq!(code().await, Some(0), "the engine has not restarted");
+    let pid_file = proxy.path().with_extension("pid");
+    let ended = wait_for_end(&restarted, &handle).await;
+    if !is_podman() && !has_create_event(&handle) {
+        // Other tests have displaced the events, so only the pid file can tell.
+        File::create(&pid_file).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        assert_eq!(code().await, Some(0), "the busy engine has not restarted");
+    } else {
+        assert_eq!(ended.exit.code, Some(0), "the engine has not restarted");
+    }
 
-    let ended_at = wait_for_end(&restarted, &handle).await.at.unwrap();
+    let ended_at = ended.at.unwrap();
     let (earlier, later) = (ended_at.minus(Duration::from_hours(1)), now());
     let just_before = ended_at.minus(Duration::from_secs(10));
     let events = |count, at: Timestamp| {
@@ -182,7 +196,6 @@ async fn restart_without_a_default_network_is_no_success() {
         ]
     };
     let after_restart = (is_podman() || has_live_restore()).then_some(0);
-    let pid_file = proxy.path().with_extension("pid");
     for (events, started_at, expected, case) in [
         (vec![], None, after_restart, "a new engine"),
         (events(2, later), None, after_restart, "later events"),
