@@ -1,5 +1,6 @@
 //! Completes the request for a container with the settings that depend on the engine and on the image.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, ResourcesUlimits, SystemInfo};
@@ -35,6 +36,8 @@ pub(super) struct EngineInfo {
     pub(super) is_rootless: bool,
     /// Whether users in containers have other ids on the host.
     pub(super) maps_users: bool,
+    /// Where the engine stores its containers.
+    pub(super) root_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +53,7 @@ impl From<SystemInfo> for EngineInfo {
             cpus: info.ncpu.filter(|cpus| *cpus > 0),
             is_rootless: has("name=rootless"),
             maps_users: has("name=rootless") || has("name=userns"),
+            root_dir: info.docker_root_dir.map(PathBuf::from),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod outside_stop;
 mod podman;
+mod signal_mark;
 
 use std::time::Duration;
 

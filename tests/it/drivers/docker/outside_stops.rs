@@ -1,11 +1,13 @@
 //! Containers that an operator stops through Docker or Podman.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use platformd::agent::driver::{OutputRange, TaskDriver, TaskHandle};
 use platformd::domain::{AppId, JobId, RunId};
 use platformd::testkit::image::{self, docker, is_podman};
+use serde_json::json;
 
 use super::{DockerDriver, container, container_id, runtime};
 use crate::docker_proxy::{EVENTS, Fault, PODMAN_INSPECT};
@@ -18,6 +20,12 @@ fn run_of_job() -> AppId {
 fn engine_version() -> Vec<u32> {
     let version = docker(&["version", "--format", "{{.Server.Version}}"]).unwrap();
     version.split('.').take(2).map(|number| number.parse().unwrap()).collect()
+}
+
+/// Usually only as root.
+fn can_read_files_of_docker() -> bool {
+    let root = docker(&["info", "--format", "{{.DockerRootDir}}"]).unwrap();
+    Path::new(root.trim()).join("containers").read_dir().is_ok()
 }
 
 async fn wait_for_output(driver: &Arc<dyn TaskDriver>, handle: &TaskHandle) {
@@ -88,4 +96,46 @@ async fn job_that_works_on_after_a_signal_is_a_success() {
     docker(&["kill", "--signal=HUP", container_id(&handle)]).unwrap();
     docker(&["wait", container_id(&handle)]).unwrap();
     assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
+}
+
+/// Docker keeps 256 events, and each run of a command in any container logs three.
+#[tokio::test]
+async fn stop_is_no_success_after_docker_has_dropped_its_events() {
+    let Some(runtime) = runtime().await.filter(|_| !is_podman()) else { return };
+    let driver = runtime.driver();
+    let (proxy, watcher) = runtime.connect_through_proxy().await;
+    let success = (Some(0), None);
+    let in_doubt = if can_read_files_of_docker() { (None, None) } else { success };
+    for (command, kept_events, expected) in [
+        (["stop", "-t=60"], vec![], in_doubt),
+        (["kill", "--signal=TERM"], vec![], in_doubt),
+        (["stop", "-t=60"], vec!["die", "stop"], (None, Some(15))),
+        (["kill", "--signal=HUP"], vec!["die"], success),
+    ] {
+        let mut launch = runtime.launch("trap 'exit 0' TERM HUP; echo ready; while :; do sleep 0.1; done");
+        launch.app = run_of_job().as_str().to_owned();
+        let handle = start(&driver, &launch).await;
+        wait_for_output(&driver, &handle).await;
+        docker(&[command[0], command[1], container_id(&handle)]).unwrap();
+        docker(&["wait", container_id(&handle)]).unwrap();
+
+        proxy.report_events(kept_events.iter().map(|action| json!({"Action": action})).collect());
+        let exit = wait_for_end(&watcher, &handle).await.exit;
+        assert_eq!((exit.code, exit.signal), expected, "{command:?} with {kept_events:?}");
+    }
+}
+
+#[tokio::test]
+async fn finished_job_stays_a_success_after_a_late_stop_and_without_events() {
+    let Some(runtime) = runtime().await.filter(|_| !is_podman()) else { return };
+    let mut launch = runtime.launch("exit 0");
+    launch.app = run_of_job().as_str().to_owned();
+    let handle = start(&runtime.driver(), &launch).await;
+    docker(&["wait", container_id(&handle)]).unwrap();
+    docker(&["stop", container_id(&handle)]).unwrap();
+
+    let (proxy, watcher) = runtime.connect_through_proxy().await;
+    assert_eq!(wait_for_end(&watcher, &handle).await.exit.code, Some(0));
+    proxy.report_events(vec![]);
+    assert_eq!(wait_for_end(&watcher, &handle).await.exit.code, Some(0));
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
-use futures_util::TryStreamExt as _;
+use futures_util::{Stream, TryStreamExt as _};
 
 use super::super::engine::{CallError, QUERY_TIMEOUT, within};
-use super::{DockerDriver, podman};
+use super::{DockerDriver, podman, signal_mark};
 use crate::driver::Ended;
 use crate::past_lines::modified_at;
 use platformd_base::env::{Clock as _, SystemClock};
@@ -19,10 +19,11 @@ const SIGNAL_NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV US
     TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
 const REAL_TIME_SIGNALS: [(&str, i32); 2] = [("RTMIN", 34), ("RTMAX", 64)];
 /// INT and TERM. Others make a program reload or print its threads, unless one is the stop signal of its container.
-const STOP_SIGNALS: [i32; 2] = [2, 15];
+const STOP_SIGNALS: [i32; 2] = [2, TERM];
+const TERM: i32 = 15;
 /// How long before its end a container may have got the signal.
 const SHUTDOWN_SECONDS_MAX: i64 = 300;
-/// How long after the end the engine may log the signal.
+/// How long after the end the engine may log the signal or the stop.
 const EVENT_DELAY_MAX: Duration = Duration::from_secs(5);
 /// After a crash, the next engine writes its pid file first, and then stops the containers that still run.
 const ENGINE_START_MAX: Duration = Duration::from_secs(60);
@@ -30,7 +31,7 @@ const DEFAULT_BRIDGE_OPTION: &str = "com.docker.network.bridge.default_bridge";
 
 enum OutsideStop {
     Docker { signal: i32 },
-    Podman,
+    UnknownSignal { program: &'static str },
 }
 
 /// For an end that no agent has seen, before a restart of the engine. Nothing tells whether the work was complete.
@@ -69,8 +70,9 @@ impl DockerDriver {
                 let message = "Container was stopped through Docker".to_owned();
                 Ok(Ended { exit: Exit { signal: Some(signal), ..Exit::default() }, message, ..ended })
             }
-            Ok(Some(OutsideStop::Podman)) => {
-                let message = format!("{}, but 'podman stop' or 'podman kill' was used on it", ended.message);
+            Ok(Some(OutsideStop::UnknownSignal { program })) => {
+                let message =
+                    format!("{}, but '{program} stop' or '{program} kill' was used on it", ended.message);
                 Ok(Ended { exit: Exit::default(), message, ..ended })
             }
             Err(error @ (CallError::NoResponse(_) | CallError::NotConnected(_))) => Err(error),
@@ -110,20 +112,44 @@ impl DockerDriver {
     ) -> Result<Option<OutsideStop>, CallError> {
         if self.is_podman().await? {
             let was_stopped = podman::was_stopped(&self.engine.socket, id, ended_at).await?;
-            return Ok(was_stopped.then_some(OutsideStop::Podman));
+            return Ok(was_stopped.then_some(OutsideStop::UnknownSignal { program: "podman" }));
         }
+        let was_signalled = match self.engine_info().await?.root_dir {
+            Some(root_dir) => signal_mark::is_set(&root_dir, id).await,
+            None => false,
+        };
         let since = ended_at.as_millis() / 1000 - SHUTDOWN_SECONDS_MAX;
-        // The clock of an engine in a virtual machine may be far behind.
-        let until = now().min(ended_at.plus(EVENT_DELAY_MAX));
-        let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
+        let until = if was_signalled {
+            now().plus(EVENT_DELAY_MAX)
+        } else {
+            // The clock of an engine in a virtual machine may be far behind.
+            now().min(ended_at.plus(EVENT_DELAY_MAX))
+        };
+        let filters = [("container", vec![id]), ("event", vec!["kill", "stop", "die"])].into();
         let options = events_between(since, until).filters(&filters).build();
         let events = self.engine.docker()?.events(Some(options));
-        let events: Vec<EventMessage> = within(QUERY_TIMEOUT, events.try_collect()).await?;
-        let mut signals =
-            events.into_iter().filter_map(|event| event.actor?.attributes?.get("signal")?.parse().ok());
-        let signal = signals.find(|signal| STOP_SIGNALS.contains(signal) || own_signal == Some(*signal));
-        Ok(signal.map(|signal| OutsideStop::Docker { signal }))
+        within(QUERY_TIMEOUT, stop_in_events(events, own_signal, was_signalled)).await
     }
+}
+
+async fn stop_in_events<E>(
+    mut events: impl Stream<Item = Result<EventMessage, E>> + Unpin,
+    own_signal: Option<i32>,
+    was_signalled: bool,
+) -> Result<Option<OutsideStop>, E> {
+    let is_stop_signal = |signal: &i32| STOP_SIGNALS.contains(signal) || own_signal == Some(*signal);
+    let mut includes_end = false;
+    while let Some(event) = events.try_next().await? {
+        let sent = event.actor.and_then(|actor| actor.attributes?.get("signal")?.parse().ok());
+        match (event.action.as_deref(), sent.filter(is_stop_signal)) {
+            (Some("kill"), Some(signal)) => return Ok(Some(OutsideStop::Docker { signal })),
+            // Logged after the end, so it is there even if the shutdown has outlasted the event of its signal.
+            (Some("stop"), _) => return Ok(Some(OutsideStop::Docker { signal: own_signal.unwrap_or(TERM) })),
+            (Some("die"), _) => includes_end = true,
+            _ => {}
+        }
+    }
+    Ok((was_signalled && !includes_end).then_some(OutsideStop::UnknownSignal { program: "docker" }))
 }
 
 fn now() -> Timestamp {
