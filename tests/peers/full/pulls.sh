@@ -41,7 +41,8 @@ wait_for 30 "the pull" pulls_of_slow
 passes_slow_pull() {
     create fast "$images/fast:1"
     soon answers fast 1 fast
-    has /v2/apps/slow/tasks '[.tasks[] | select(.state == "TASK_STARTING")] | length == 3'
+    # The agent reports its pulls once a second.
+    soon has /v2/apps/slow/tasks '[.tasks[] | select(.state == "TASK_STARTING")] | length == 3'
     [ "$(pulls_of_slow)" = 1 ]
 }
 check "three instances share one slow pull, and another app does not wait for it" passes_slow_pull
