@@ -26,7 +26,7 @@ pub struct AppHealth<'a> {
     pub desired: usize,
     /// At most `desired`, although more may be ready during an upgrade.
     pub ready: usize,
-    /// Instances of the current definition that have done their work. They count as `ready`.
+    /// Instances of the current definition that have done their work. They count as `ready`, unless a later run has failed.
     pub finished: usize,
     /// Tasks that count as `ready`, but have no checks and have not opened their ports.
     pub not_listening: Vec<TaskId>,
@@ -81,7 +81,6 @@ fn health<'a>(
 ) -> AppHealth<'a> {
     let InstanceTally { running, finished, .. } = *instances;
     let desired = current.spec.instances as usize;
-    let ready = instances.serving.min(desired);
 
     let backoff = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
     let is_during_deployment =
@@ -100,6 +99,8 @@ fn health<'a>(
         && deploying_since.is_none()
         && !instances.has_live
         && instances.pending_since.is_none();
+    // After a rollback, the finished instance of the earlier version is still there.
+    let ready = if has_failed { 0 } else { instances.serving.min(desired) };
     // Nothing replaces it, so other replicas must not hide it.
     let has_failed =
         has_failed || !current.is_migration() && deploying_since.is_none() && instances.has_failed;

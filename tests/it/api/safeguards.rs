@@ -303,11 +303,13 @@ async fn failed_migration_runs_once_for_each_deploy() {
                 [None, None, None, web.clone()]
             );
             assert_eq!(shop.status("migrate").await, "failed");
+            assert_eq!(shop.0.get("/v1/status").await.json()["appsNotReady"], 1);
         }
         expect_part(shop.failures(), "/shop/worker is not started");
         shop.deploy(&release).await;
         shop.run(&[]);
         assert_eq!([shop.status("migrate").await, shop.status("mailer").await], ["finished", "running"]);
+        assert_eq!(shop.0.get("/v1/status").await.json()["appsNotReady"], 0);
     }
 }
 
