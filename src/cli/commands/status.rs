@@ -1,20 +1,21 @@
 //! `platformd status`: the cluster on one screen, or one app, group, agent or deployment.
 
+mod history;
 mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::history::VersionHistory;
 use self::resources::Measured;
 use super::brake;
 use super::ps::{TASK_COLUMNS, format_group, format_instances};
-use crate::apps::{self, AppWithSummary, api_path, parse_name};
+use crate::apps::{self, AppWithSummary, parse_name};
 use crate::client::http::{MasterClient, encode_segment, get, get_optional};
 use crate::client::json::Json;
-use crate::client::marathon::{App, OneApp, Task, Tasks};
+use crate::client::marathon::{OneApp, Task, Tasks};
 use crate::client::without_leader::{FindLocalMaster, look};
-use crate::definitions::changed_fields;
 use crate::documents::yaml;
 use crate::follow::describe_pause;
 use crate::groups::overview::{describe_projects, format_heading};
@@ -22,8 +23,8 @@ use crate::groups::{self, Group, Named};
 use crate::images::{Images, describe_pull};
 use crate::old_masters::needs_upgrade;
 use crate::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
-use crate::output::screen::{Screen, truncate};
-use crate::output::table::{age, count_of, format_table, join};
+use crate::output::screen::Screen;
+use crate::output::table::{count_of, format_table, join};
 use crate::output::terminal::escape_line;
 use crate::output::versions;
 use crate::output::{now, print};
@@ -37,11 +38,6 @@ use platformd_core::api_types::members::{Member, MemberList};
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::volumes::VolumeList;
 use platformd_core::domain::{AppId, Timestamp};
-
-/// Maximum number of versions that `status APP` lists.
-const VERSIONS_MAX: usize = 5;
-/// Maximum width of the image or command that is shown next to a version.
-const COMMAND_WIDTH: usize = 50;
 
 // Without doc comments on the variants clap prints a shorter help.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -339,19 +335,13 @@ async fn app(
         deployments.push(format!("{}{}", running.id, state.unwrap_or_default()));
     }
     let explanation = apps::explain(master, id).await?;
-    let mut versions = Vec::new();
-    for version in apps::versions(master, id).await?.into_iter().take(VERSIONS_MAX) {
-        // Empty if the version has been deleted meanwhile.
-        let definition =
-            get(master, &format!("{}/versions/{version}", api_path(id))).await.unwrap_or_default();
-        versions.push((version, definition));
-    }
+    let history = VersionHistory::get(master, id, format).await?;
     let images = Images::get(master, id).await;
     let measured = Measured::latest(master, Some(id)).await;
     let text = format_app(
         (&found, measured),
         &explanation,
-        (&versions, &images),
+        (&history, &images),
         &deployments,
         now(),
         format,
@@ -363,7 +353,7 @@ async fn app(
 fn format_app(
     (found, measured): (&AppWithSummary, Measured),
     explanation: &Explanation,
-    (versions, images): (&[(String, Json)], &Images),
+    (history, images): (&VersionHistory, &Images),
     deployments: &[String],
     now: Timestamp,
     format: OutputFormat,
@@ -378,20 +368,7 @@ fn format_app(
     lines.extend(resources::describe_app(app, measured));
     lines.extend((!app.ports.is_empty()).then(|| format!("Ports:        {}", join(found.ports(), ", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
-    let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
-        let command =
-            truncate(&escape_line(&definition.decode_or_default::<App>().image_or_command()), COMMAND_WIDTH);
-        let changes = versions.get(at + 1).map(|(_, earlier)| changed_fields(earlier, definition));
-        let changes = changes
-            .filter(|names| !names.is_empty())
-            .map(|names| format!("  (changed: {})", join(names, ", ")));
-        format!(
-            "{version} ({} ago)  {command}{}{}",
-            age(version, now),
-            images.short_digests(version),
-            changes.unwrap_or_default()
-        )
-    });
+    let versions = history.lines(images, now, format);
     lines.push(format!("Versions:     {}", join(versions, "\n              ")));
     let notes = explanation
         .no_agent_fits()
@@ -499,25 +476,30 @@ Status:       running
 
     #[test]
     fn shows_image_of_each_version() {
-        let version = |image: &str| Json::of(&json!({"container": {"docker": {"image": image}}}));
-        let versions = [
-            ("2026-01-01T00:59:00.000Z".to_owned(), version("web:2")),
-            ("2026-01-01T00:30:00.000Z".to_owned(), version("web:1")),
+        let version = |version: &str, image: &str, is_unsuccessful| history::ListedVersion {
+            version: version.to_owned(),
+            definition: Json::of(&json!({"container": {"docker": {"image": image}}})),
+            is_unsuccessful,
+        };
+        let listed = vec![
+            version("2026-01-01T00:59:00.000Z", "web:2", true),
+            version("2026-01-01T00:30:00.000Z", "web:1", false),
         ];
         let now = Timestamp::parse("2026-01-01T01:00:00Z").unwrap();
         let app = AppWithSummary { app: from(json!({"id": "/web"})), summary: from(json!({})) };
         let text = format_app(
             (&app, Measured::default()),
             &Explanation::default(),
-            (&versions, &Images::default()),
+            (&VersionHistory { listed, left_out: 3 }, &Images::default()),
             &[],
             now,
             OutputFormat::Table,
             &Screen::default(),
         );
         let expected = "\
-Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2  (changed: container)
+Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2  (changed: container)  (failed or cancelled)
               2026-01-01T00:30:00.000Z (30m ago)  web:1
+              and 3 earlier; -o wide lists more
 ";
         assert!(text.contains(expected), "{text}");
     }

@@ -282,6 +282,15 @@ fn rollback_restores_previous_definition_and_keeps_scale() {
     let (code, output, errors) = run(api, &["rollback", "web"]);
     assert!(code == 0 && output.contains("already rolled back"), "{output}{errors}");
     assert_eq!(current(), ("three".to_owned(), 2), "the failed upgrade has been undone before");
+
+    let stored = get(api, "/v2/apps/web/versions").unwrap().json();
+    let stored = stored["versions"].as_array().unwrap();
+    let status = run(api, &["status", "web"]).1;
+    let failed: Vec<&str> = status.lines().filter(|line| line.ends_with("(failed or cancelled)")).collect();
+    assert!(matches!(failed[..], [line] if line.contains("exit 3")), "{status}");
+    assert!(status.contains(&format!("and {} earlier; -o wide", stored.len() - 5)), "{status}");
+    let wide = run(api, &["status", "web", "-o", "wide"]).1;
+    assert!(stored.iter().all(|version| wide.contains(version.as_str().unwrap())), "{wide}");
 }
 
 #[test]
