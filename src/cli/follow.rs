@@ -357,6 +357,9 @@ impl Followed {
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }
+        if self.progress.has_failed_run {
+            return format!("{id}: its last run failed or was aborted; the next deploy repeats it");
+        }
         if it.is_settled() && it.desired > 0 && it.finished >= it.desired {
             return format!("{id}: finished");
         }

@@ -143,6 +143,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.must_end =
             state.current(app).is_some_and(|it| it.spec.completion == Some(Completion::Required));
+        progress.has_failed_run = state.is_finished_before_failed_run(app);
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);

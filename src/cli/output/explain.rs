@@ -2,6 +2,7 @@
 
 use super::failure::failure_details;
 use super::table::join;
+use super::terminal::escape_line;
 use platformd_core::api_types::explain::{Explanation, JobExplanation, Score};
 use platformd_core::api_types::failure::FailedTask;
 
@@ -14,6 +15,8 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     // Nothing is left to place.
     if counts.finished == 0 || counts.finished < counts.desired {
         lines.extend(details(explanation));
+    } else {
+        lines.extend(explanation.notes.iter().map(|note| format!("Note:          {}", escape_line(note))));
     }
     lines.join("\n") + "\n"
 }

@@ -110,6 +110,9 @@ pub struct ChangeProgress {
     /// The deployment waits for the instances to exit, so it says little that they are ready.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub must_end: bool,
+    /// The migration is back at a version that had finished, after a later run failed or was aborted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_run: bool,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.
     pub failure: Option<FailedTask>,
     pub notes: Vec<Note>,

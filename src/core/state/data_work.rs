@@ -19,6 +19,17 @@ impl ClusterState {
         self.effective_spec(row)?.max_attempts()
     }
 
+    /// Whether a migration is back at a version that had finished, after a later one failed or was aborted. Its instance
+    /// says that the work is done, but the data may be half converted.
+    pub fn is_finished_before_failed_run(&self, app: &AppId) -> bool {
+        let has_failed_run = self.apps.get(app).is_some_and(|row| row.has_failed_run);
+        let is_finished = |row: &InstanceRow| row.is_finished && row.is_counted() && !self.is_outdated(row);
+        has_failed_run
+            && self.current(app).is_some_and(|current| current.is_migration())
+            && self.app_instances(app).any(is_finished)
+            && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
+    }
+
     /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.
     pub fn restored_apps<'a>(&'a self, rollback: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
         rollback.changes.iter().map(|change| &change.app).filter(|app| {

@@ -122,6 +122,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         paused(state, app),
         earlier_step(state, app),
         state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
+        failed_run(state, app),
         relocating_instances(live),
         outdated(state, live),
         failing_checks(state, live).map(|checks| checks.message),
@@ -134,6 +135,12 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         share_of_role(state, app),
     ];
     notes.into_iter().flatten().chain(blocked_tasks(state, live)).collect()
+}
+
+fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
+    let note =
+        "This version has finished, but a later run failed or was aborted. The next deploy repeats it.";
+    state.is_finished_before_failed_run(app).then(|| note.to_owned())
 }
 
 fn avoided_agents(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {

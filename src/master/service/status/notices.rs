@@ -146,7 +146,20 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
         Some(Problem { cause: Some(reason.clone()), since: Some(ended.at.to_string()), ..problem })
     };
     let notices: Vec<Problem> = state.ended_deployments.values().filter_map(|ended| notice(ended)).collect();
-    notices.into_iter().rev().take(NOTICES_MAX).collect()
+    let mut notices: Vec<Problem> = notices.into_iter().rev().take(NOTICES_MAX).collect();
+    // A user's rollback leaves no failed deployment, and the data stays as it is after a day, too.
+    for app in state.apps.values().filter(|row| row.has_failed_run).map(|row| &row.id) {
+        let subject = Subject::App(app.to_string());
+        if notices.len() < NOTICES_MAX
+            && notices.iter().all(|notice| notice.subject.as_ref() != Some(&subject))
+            && state.is_finished_before_failed_run(app)
+        {
+            let message =
+                "its last run failed or was aborted, and may have changed data; the next deploy repeats it";
+            notices.push(Problem::new(ProblemCode::UpgradeRolledBack, subject, message.to_owned()));
+        }
+    }
+    notices
 }
 
 pub(super) fn long_data_work(state: &ClusterState, now: Timestamp) -> Vec<Problem> {

@@ -256,3 +256,25 @@ async fn advises_no_rollback_for_a_failing_command() {
         shop.api().post("/v1/progress", json!({"changes": [change]})).await.expect_status(200).json();
     assert!(!progress.to_string().contains("service_down"), "{progress}");
 }
+
+#[tokio::test]
+async fn aborted_migration_is_not_called_finished() {
+    let mut shop = Shop::released().await;
+    shop.begin(2).await;
+    for _ in 0..10 {
+        shop.step();
+    }
+    let running = shop.live("migrate").remove(0);
+    shop.cluster.report_state(&running.id, TaskState::Running);
+    shop.change("rollback shop", &["is stopped before it has finished"]).await;
+
+    let commands = ["status", "status shop", "explain shop/migrate", "wait shop/migrate"];
+    for command in commands {
+        let text = shop.expect(command, &["failed or was aborted", "exit 0"]).await;
+        assert!(!text.contains("/shop/migrate: finished"), "{text}");
+    }
+    shop.release(2, "").await;
+    for command in commands {
+        assert!(!shop.expect(command, &["exit 0"]).await.contains("aborted"), "{command}");
+    }
+}
