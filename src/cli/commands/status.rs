@@ -490,7 +490,7 @@ Status:       running
         let text = format_app(
             (&app, Measured::default()),
             &Explanation::default(),
-            (&VersionHistory { listed, left_out: 3 }, &Images::default()),
+            (&VersionHistory { listed, predecessor: None, left_out: 3 }, &Images::default()),
             &[],
             now,
             OutputFormat::Table,

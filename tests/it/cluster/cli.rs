@@ -291,6 +291,11 @@ fn rollback_restores_previous_definition_and_keeps_scale() {
     assert!(status.contains(&format!("and {} earlier; -o wide", stored.len() - 5)), "{status}");
     let wide = run(api, &["status", "web", "-o", "wide"]).1;
     assert!(stored.iter().all(|version| wide.contains(version.as_str().unwrap())), "{wide}");
+    let changes = |text: &str| -> Vec<Option<String>> {
+        let rows = text.lines().filter(|line| line.contains(" ago)  ")).take(5);
+        rows.map(|row| row.split_once("(changed: ").map(|(_, fields)| fields.to_owned())).collect()
+    };
+    assert!(changes(&wide)[4].is_some() && changes(&status) == changes(&wide), "{status}{wide}");
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub(super) struct ListedVersion {
 pub(super) struct VersionHistory {
     /// The latest first.
     pub(super) listed: Vec<ListedVersion>,
+    /// The definition before the last of them.
+    pub(super) predecessor: Option<Json>,
     /// The number of earlier versions.
     pub(super) left_out: usize,
 }
@@ -44,7 +46,7 @@ impl VersionHistory {
         // Older masters lack the route.
         let outcomes: VersionList = get(master, &format!("/v1/versions?app={id}")).await.unwrap_or_default();
         let mut listed = Vec::new();
-        for version in versions.into_iter().take(limit) {
+        for version in versions.into_iter().take(limit + 1) {
             // Empty if the version has been deleted meanwhile.
             let definition =
                 get(master, &format!("{}/versions/{version}", api_path(id))).await.unwrap_or_default();
@@ -52,7 +54,8 @@ impl VersionHistory {
                 outcomes.versions.iter().any(|outcome| outcome.version == version && outcome.is_unsuccessful);
             listed.push(ListedVersion { version, definition, is_unsuccessful });
         }
-        Ok(Self { listed, left_out })
+        let predecessor = if left_out > 0 { listed.pop().map(|earlier| earlier.definition) } else { None };
+        Ok(Self { listed, predecessor, left_out })
     }
 
     pub(super) fn lines(&self, images: &Images, now: Timestamp, format: OutputFormat) -> Vec<String> {
@@ -65,8 +68,9 @@ impl VersionHistory {
                 truncate(&command, COMMAND_WIDTH),
                 images.short_digests(version)
             );
-            if let Some(earlier) = self.listed.get(at + 1) {
-                let changed = changed_fields(&earlier.definition, definition);
+            let earlier = self.listed.get(at + 1).map(|earlier| &earlier.definition);
+            if let Some(earlier) = earlier.or(self.predecessor.as_ref()) {
+                let changed = changed_fields(earlier, definition);
                 if !changed.is_empty() {
                     line.push_str(&format!("  (changed: {})", join(changed, ", ")));
                 }
