@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow, InstanceRow};
-use crate::domain::{AppData, AppId, Completion, RunSpec, TaskState, Timestamp};
+use crate::domain::{AppData, AppId, AppVersion, Completion, RunSpec, TaskState, Timestamp};
 
 /// Work that takes longer is reported.
 const LONG_WORK: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ impl ClusterState {
         let has_failed_run = self.apps.get(app).is_some_and(|row| row.has_failed_run);
         let is_finished = |row: &InstanceRow| row.is_finished && row.is_counted() && !self.is_outdated(row);
         has_failed_run
-            && self.current(app).is_some_and(|current| current.is_migration())
+            && self.current(app).is_some_and(AppVersion::is_migration)
             && self.app_instances(app).any(is_finished)
             && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
     }
