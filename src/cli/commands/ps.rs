@@ -142,7 +142,15 @@ pub(crate) fn format_instances(
     }
     let has_failed = summary.status == AppStatus::Failed;
     if has_failed {
-        output.push_str(&format!("The last run of {id} has failed; 'platformd logs {id}' shows its output, and the next deploy repeats it\n"));
+        // After a rollback, the next deploy may have nothing to change.
+        let advice = if summary.finished > 0 {
+            format!("'platformd restart {id}' runs the current version again")
+        } else {
+            "the next deploy repeats it".to_owned()
+        };
+        output.push_str(&format!(
+            "The last run of {id} has failed; 'platformd logs {id}' shows its output, and {advice}\n"
+        ));
     } else if found.has_finished() {
         output.push_str(&format!("{id} has finished; 'platformd restart {id}' runs it again\n"));
     }

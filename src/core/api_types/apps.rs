@@ -41,7 +41,7 @@ pub struct AppSummary {
 pub enum AppStatus {
     /// Tasks run that a restored state does not know.
     Differs,
-    /// The latest run of an app with `maxAttempts` has failed or was aborted, and none follows.
+    /// The latest run of a migration has failed or was aborted, and none follows.
     Failed,
     Failing,
     Deploying,

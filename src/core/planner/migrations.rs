@@ -69,16 +69,20 @@ pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)])
     let mut retried = Vec::new();
     for (app, edit) in edits {
         let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { continue };
-        let (instances, is_deployed) = match edit {
-            Edit::Put(spec) | Edit::Update { spec, .. } => (spec.instances, true),
-            Edit::Redefine { images_of: None, .. } => (current.spec.instances, true),
+        // Without `maxAttempts`, an unchanged definition runs nothing, as in 0.3.0.
+        let is_limited = current.spec.max_attempts().is_some();
+        let (instances, repeats_failed_run) = match edit {
+            Edit::Put(spec) | Edit::Update { spec, .. } => {
+                (spec.instances, is_limited || spec.max_attempts().is_some())
+            }
+            Edit::Redefine { images_of: None, .. } => (current.spec.instances, is_limited),
             Edit::Scale(instances) => (*instances, false),
             _ => continue,
         };
         // After a rollback the app has its earlier version, which must not run unless it is deployed.
         let has_failed = |app| state.app_instances(app).any(|row| row.has_failed);
         if instances > 0
-            && ((current.is_migration() && is_deployed && row.has_failed_run) || has_failed(&row.id))
+            && ((current.is_migration() && repeats_failed_run && row.has_failed_run) || has_failed(&row.id))
         {
             retried.push(current);
         }

@@ -175,7 +175,7 @@ pub struct AppRow {
     /// From `SetAutoscaling`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<AutoscalePolicy>,
-    /// The latest run of an app with `maxAttempts` has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
+    /// The latest run of a migration has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
     /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).

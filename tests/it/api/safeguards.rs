@@ -324,6 +324,64 @@ async fn migration_gets_the_attempts_that_it_asks_for() {
     assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("failed")));
 }
 
+fn unlimited_migration(tag: &str) -> Value {
+    with(app("migrate", tag, json!({})), "completion", json!("required"))
+}
+
+#[tokio::test]
+async fn migration_without_a_limit_is_failed_after_a_rollback_and_not_repeated() {
+    for is_aborted in [true, false] {
+        let shop = Shop::running(&[unlimited_migration("1")]).await;
+        let first = shop.0.state().apps.get(&id("migrate")).unwrap().version.to_string();
+        shop.deploy(&[unlimited_migration("2")]).await;
+        if is_aborted {
+            shop.start("migrate");
+            let path = "/v1/apps/shop/migrate/rollback?force=true";
+            shop.0.post(path, json!({"version": first})).await.expect_status(200);
+            shop.run(&["migrate"]);
+        } else {
+            while shop.failures().is_empty() {
+                shop.fail("migrate");
+                shop.wait(60, &["migrate"]);
+            }
+        }
+        // As in 0.3.0, the earlier definition changes nothing.
+        shop.deploy(&[unlimited_migration("1")]).await;
+        shop.run(&["migrate"]);
+        assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("failed")));
+        expect_part(shop.0.get("/v1/status").await.json(), "upgrade_rolled_back");
+
+        shop.deploy(&[unlimited_migration("3")]).await;
+        shop.fail("migrate");
+        shop.wait(60, &[]);
+        assert_eq!(shop.status("migrate").await, "finished");
+    }
+}
+
+#[tokio::test]
+async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
+    let shop = Shop::new();
+    shop.deploy(&[with(unlimited_migration("1"), "instances", json!(2))]).await;
+    shop.start("migrate");
+    shop.report("migrate", TaskState::Finished, Vec::new());
+    shop.start("migrate");
+    let surplus = shop.task("migrate").unwrap().id;
+    let path = format!("/v2/apps/shop/migrate/tasks/{surplus}?scale=true&force=true");
+    shop.0.delete(&path).await.expect_status(200);
+    shop.run(&["migrate"]);
+    assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
+}
+
+#[tokio::test]
+async fn failed_run_is_not_recorded_while_masters_of_0_3_0_would_not() {
+    let shop = Shop(TestApi::default());
+    shop.0.record(Command::RaiseLevel { level: Level::V0_3 });
+    shop.0.record(an_agent("a1").register());
+    shop.deploy(&[unlimited_migration("1")]).await;
+    shop.fail("migrate");
+    assert!(!shop.0.state().apps.get(&id("migrate")).unwrap().has_failed_run);
+}
+
 #[tokio::test]
 async fn migration_says_which_database_it_waits_for() {
     let pooler = with(app("pooler", "1", json!({})), "dependencies", json!(["db"]));

@@ -138,9 +138,12 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
 }
 
 fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    let note =
-        "This version has finished, but a later run failed or was aborted. The next deploy repeats it.";
-    state.is_finished_before_failed_run(app).then(|| note.to_owned())
+    state.is_finished_before_failed_run(app).then(|| {
+        format!(
+            "This version has finished, but a later run failed or was aborted. Check the data that it may have changed. \
+             Then deploy a corrected version, or run this one again with 'platformd restart {app}'."
+        )
+    })
 }
 
 fn avoided_agents(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {

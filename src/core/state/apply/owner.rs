@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use super::{Recorder, frameworks, jobs, tasks};
-use crate::domain::{AppId, Goal, InstanceId, Owner, TaskState};
+use crate::domain::{AppId, Goal, InstanceId, Level, Owner, RunSpec, TaskState};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Records that the task of an instance has a new status, which may be its last.
@@ -50,21 +50,34 @@ pub(super) fn record_task_end(
 /// A task that never started has changed no data, and one that a user has stopped starts again like any other.
 fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
     let has_run = task.started_at.is_some() || task.status.exit.is_some();
-    let Some(max_attempts) = state.max_attempts(row).filter(|_| has_run) else { return };
-    let is_superseded = state.app_instances(&row.app).any(|other| {
-        other.is_finished
-            && other.version > row.version
-            && other.task.as_ref().is_some_and(|later| later.staged_at > task.staged_at)
-    });
-    if !is_superseded && let Some(app) = state.apps.get_mut(&row.app) {
+    let is_migration = state.effective_spec(row).is_some_and(RunSpec::is_migration);
+    if !has_run || !is_migration || state.level() < Level::V0_4 {
+        return;
+    }
+    if !is_superseded(state, row, task)
+        && let Some(app) = state.apps.get_mut(&row.app)
+    {
         app.has_failed_run = true;
     }
+    let Some(max_attempts) = state.max_attempts(row) else { return };
     // Otherwise a long run would leave no time for the next attempt.
     super::rollouts::record_progress(state, &row.app);
     let is_failure = !task.is_stopping() || task.failed_check().is_some();
     if is_failure && let Some(row) = state.instances.get_mut(&row.id) {
         row.has_failed = task.attempt >= max_attempts;
     }
+}
+
+/// Whether another instance has done the work of `task`.
+fn is_superseded(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> bool {
+    // Without a limit there can be a spare copy, such as one whose agent was unreachable.
+    let may_be_spare = state.max_attempts(row).is_none() && !state.is_outdated(row);
+    state.app_instances(&row.app).filter(|other| other.is_finished).any(|other| {
+        // A rollback gives its own version to the instance of an earlier run.
+        let is_later = other.version > row.version
+            && other.task.as_ref().is_some_and(|later| later.staged_at > task.staged_at);
+        is_later || (may_be_spare && !state.is_outdated(other))
+    })
 }
 
 /// Only an exit of the task's own counts, so an instance returns after a reboot, a drain or a failed pull.
