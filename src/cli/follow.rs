@@ -51,6 +51,14 @@ struct Followed {
     has_shown_unhealthy_task: bool,
 }
 
+/// What it means that a migration is back at its earlier version, after a later run has failed or was aborted.
+#[derive(Clone, Copy, PartialEq)]
+enum FailedRun {
+    /// The change has taken effect all the same, for example the rollback that has aborted the run.
+    IsMentioned,
+    IsError,
+}
+
 /// Waits until the changes have taken effect.
 ///
 /// # Errors
@@ -60,8 +68,20 @@ pub(super) async fn follow(
     changes: &[Change],
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let running = wait(master, changes, flags).await?.unwrap_or_default();
-    let ports = ports::service_ports(master, &running.iter().collect::<Vec<_>>()).await;
+    print_ports(master, wait(master, changes, flags).await?).await
+}
+
+/// As [`follow`], for a change that another command has made. The caller wants to know whether the app has done its work.
+pub(super) async fn follow_earlier(
+    master: &MasterClient,
+    change: Change,
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    print_ports(master, watch(master, &[change], flags, FailedRun::IsError).await?).await
+}
+
+async fn print_ports(master: &MasterClient, running: Option<Vec<AppId>>) -> Result<(), ExitError> {
+    let ports = ports::service_ports(master, &running.iter().flatten().collect::<Vec<_>>()).await;
     ports.iter().try_for_each(|line| print(&format!("{line}\n")))
 }
 
@@ -70,6 +90,15 @@ pub(super) async fn wait(
     master: &MasterClient,
     changes: &[Change],
     flags: &FollowFlags,
+) -> Result<Option<Vec<AppId>>, ExitError> {
+    watch(master, changes, flags, FailedRun::IsMentioned).await
+}
+
+async fn watch(
+    master: &MasterClient,
+    changes: &[Change],
+    flags: &FollowFlags,
+    failed_run: FailedRun,
 ) -> Result<Option<Vec<AppId>>, ExitError> {
     let mut screen = Progress::new(Screen::stdout());
     if flags.detach {
@@ -83,7 +112,7 @@ pub(super) async fn wait(
         return screen.update(lines.collect()).map(|()| None);
     }
     tokio::select! {
-        end = follow_all(master, changes, flags.timeout, &mut screen) => end.map(Some),
+        end = follow_all(master, changes, flags.timeout, failed_run, &mut screen) => end.map(Some),
         _ = tokio::signal::ctrl_c() => {
             let text = "interrupted; the deployment continues; 'platformd status' shows it";
             Err(ExitError::new(exit_code::FAILED, text))
@@ -113,6 +142,7 @@ async fn follow_all(
     master: &MasterClient,
     changes: &[Change],
     timeout: Duration,
+    failed_run: FailedRun,
     screen: &mut Progress,
 ) -> Result<Vec<AppId>, ExitError> {
     let (started, mut last_response, mut tag) = (Instant::now(), Instant::now(), None);
@@ -162,6 +192,14 @@ async fn follow_all(
             let text = format!("not done after {} s{why}; the deployment continues", limit.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
         }
+    }
+    if failed_run == FailedRun::IsError
+        && let Some(failed) = followed.iter().find(|it| it.progress.has_failed_run)
+    {
+        let id = &failed.change.app;
+        let text =
+            format!("{id} was rolled back before it had succeeded; 'platformd explain {id}' says what to do");
+        return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;
     let running =
@@ -358,7 +396,9 @@ impl Followed {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }
         if self.progress.has_failed_run {
-            return format!("{id}: its last run failed or was aborted; the next deploy repeats it");
+            return format!(
+                "{id}: its last run failed or was aborted; check the data that it may have changed"
+            );
         }
         if it.is_settled() && it.desired > 0 && it.finished >= it.desired {
             return format!("{id}: finished");

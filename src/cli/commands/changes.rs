@@ -16,7 +16,7 @@ use crate::client::http::{MasterClient, get, get_optional, send, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::{App, OneApp, Tasks};
 use crate::follow::accepted::accepted;
-use crate::follow::{Change, ChangeKind, follow};
+use crate::follow::{Change, ChangeKind, follow, follow_earlier};
 use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::print;
 use crate::output::screen::confirm;
@@ -358,5 +358,5 @@ pub(crate) async fn wait(
         app.version,
         ChangeKind::Definition,
     );
-    follow(master, &[change], &FollowFlags { detach: follow_flags.detach, timeout }).await
+    follow_earlier(master, change, &FollowFlags { detach: follow_flags.detach, timeout }).await
 }

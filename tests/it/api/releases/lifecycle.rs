@@ -269,9 +269,9 @@ async fn aborted_migration_is_not_called_finished() {
     shop.change("rollback shop", &["is stopped before it has finished"]).await;
 
     let commands = ["status", "status shop", "explain shop/migrate", "wait shop/migrate"];
-    for command in commands {
-        let text = shop.expect(command, &["failed or was aborted", "exit 0"]).await;
-        assert!(!text.contains("/shop/migrate: finished"), "{text}");
+    for (command, exit) in commands.into_iter().zip(["exit 0", "exit 0", "exit 0", "exit 6"]) {
+        let text = shop.expect(command, &["failed or was aborted", exit]).await;
+        assert!(!text.contains("/shop/migrate: finished") && !text.contains("Done"), "{text}");
     }
     shop.release(2, "").await;
     for command in commands {
