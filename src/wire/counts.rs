@@ -10,7 +10,7 @@ use platformd_core::state::{InstanceRow, TaskRow};
 pub struct Counts {
     pub staged: u32,
     pub running: u32,
-    /// Tasks with health check results, all of which are passing.
+    /// Reachable tasks with health check results, all of which are passing.
     pub healthy: u32,
     /// Tasks with a failing health check.
     pub unhealthy: u32,
@@ -30,8 +30,8 @@ impl Counts {
         if task.unreachable_since.is_none() {
             self.staged += u32::from(task.status.state == TaskState::Staging);
             self.running += u32::from(task.status.state == TaskState::Running);
+            self.healthy += u32::from(task.is_healthy() == Some(true));
         }
-        self.healthy += u32::from(task.is_healthy() == Some(true));
         self.unhealthy += u32::from(task.is_healthy() == Some(false));
     }
 }

@@ -209,9 +209,10 @@ impl Task {
         matches!(self.state(), "starting" | "running" | "stopping" | "unreachable")
     }
 
-    /// `None` without health checks, or without a result yet.
+    /// `None` without health checks, without a result yet, or if the results are out of date.
     pub(crate) fn is_healthy(&self) -> Option<bool> {
-        self.health_check_results.iter().map(|result| result.alive).reduce(|all, next| all && next)
+        let results = self.health_check_results.iter().filter(|_| self.state() != "unreachable");
+        results.map(|result| result.alive).reduce(|all, next| all && next)
     }
 }
 

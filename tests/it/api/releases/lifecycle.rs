@@ -278,3 +278,15 @@ async fn aborted_migration_is_not_called_finished() {
         assert!(!shop.expect(command, &["exit 0"]).await.contains("aborted"), "{command}");
     }
 }
+
+#[tokio::test]
+async fn instance_on_an_unreachable_agent_is_not_called_healthy() {
+    let mut shop = Shop::of(&format!("  db: {{image: db, restart: always, {CHECK}}}"));
+    shop.release(1, "").await;
+    assert_eq!(shop.expect("ps shop", &[]).await.matches("1/1").count(), 2);
+    shop.expect("ps shop/db", &["healthy"]).await;
+
+    shop.cluster.mark_unreachable("a1");
+    assert_eq!(shop.expect("ps shop", &[]).await.matches("0/1").count(), 2);
+    assert!(!shop.expect("ps shop/db", &["unreachable"]).await.contains("healthy"));
+}
