@@ -2,7 +2,7 @@
 //!
 //! It replaces a running deployment, since that is usually the one to undo.
 
-mod version;
+pub(super) mod version;
 
 use hyper::{Method, StatusCode};
 

@@ -17,7 +17,7 @@ use platformd_core::domain::AppId;
 const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
 
 /// Versions whose deployment failed or was cancelled. For deployments under older masters, only the history has them.
-async fn unsuccessful_versions(
+pub(in crate::commands) async fn unsuccessful_versions(
     master: &MasterClient,
     id: &AppId,
     recorded: &VersionList,

@@ -4,6 +4,7 @@ use crate::apps::{self, api_path};
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::App;
+use crate::commands::rollback::version::unsuccessful_versions;
 use crate::definitions::changed_fields;
 use crate::images::Images;
 use crate::output::screen::truncate;
@@ -44,14 +45,14 @@ impl VersionHistory {
         let versions = apps::versions(master, id).await?;
         let left_out = versions.len().saturating_sub(limit);
         // Older masters lack the route.
-        let outcomes: VersionList = get(master, &format!("/v1/versions?app={id}")).await.unwrap_or_default();
+        let recorded: VersionList = get(master, &format!("/v1/versions?app={id}")).await.unwrap_or_default();
+        let unsuccessful = unsuccessful_versions(master, id, &recorded).await.unwrap_or_default();
         let mut listed = Vec::new();
         for version in versions.into_iter().take(limit + 1) {
             // Empty if the version has been deleted meanwhile.
             let definition =
                 get(master, &format!("{}/versions/{version}", api_path(id))).await.unwrap_or_default();
-            let is_unsuccessful =
-                outcomes.versions.iter().any(|outcome| outcome.version == version && outcome.is_unsuccessful);
+            let is_unsuccessful = unsuccessful.contains(&version);
             listed.push(ListedVersion { version, definition, is_unsuccessful });
         }
         let predecessor = if left_out > 0 { listed.pop().map(|earlier| earlier.definition) } else { None };
