@@ -103,9 +103,23 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::domain::{ReadinessCheck, ReadinessResult, TaskStatus};
+    use crate::domain::{Completion, ReadinessCheck, ReadinessResult, TaskStatus};
     use crate::state::Command;
     use crate::testkit::{TestCluster, an_app};
+
+    #[test]
+    fn does_not_ask_a_migration_to_listen() {
+        for (completion, is_asked) in [(None, true), (Some(Completion::Required), false)] {
+            let app = an_app("/work").service_ports(&[10001]).with(|spec| spec.completion = completion);
+            let mut cluster = TestCluster::with_agents(1);
+            cluster.put(&app);
+            let id = cluster.stage_one("/work");
+            cluster.start_unready(&id);
+            cluster.advance_time(Duration::from_secs(60));
+            let reason = unready_reason(&cluster.state, &app.id(), cluster.now());
+            assert_eq!(reason.is_some_and(|reason| reason.contains("must listen")), is_asked);
+        }
+    }
 
     #[test]
     fn names_host_of_readiness_check() {

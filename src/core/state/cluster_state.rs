@@ -299,13 +299,13 @@ impl ClusterState {
     }
 
     /// The address on which a running task without health checks must accept connections to become ready. `None` once the
-    /// task is ready.
+    /// task is ready, and for a migration, which has to end instead.
     pub fn unready_address(&self, instance: &InstanceRow) -> Option<String> {
         let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
         let task = instance.task.as_ref().filter(is_running).filter(|task| !task.status.ready)?;
         let spec = &self.app_version_of(instance)?.spec;
         let port = task.ports.get(self.first_tcp_port(spec)?.host_port_index)?;
-        spec.health_checks.is_empty().then(|| format!("{}:{port}", task.hostname))
+        (spec.health_checks.is_empty() && !spec.is_migration()).then(|| format!("{}:{port}", task.hostname))
     }
 
     /// Whether an instance is desired, and is either running, reachable and healthy, or has finished its work. One that must
