@@ -290,8 +290,8 @@ impl Followed {
             }
             Outcome::DoesNotStart => format!("{id} does not start: {}", self.problem),
             Outcome::Cancelled => format!(
-                "the deployment was cancelled, and instances of {id} still run an earlier definition; 'platformd restart {id}' \
-                 replaces them"
+                "the deployment was cancelled, and instances of {id} still run an earlier definition; repeat the change to \
+                 finish it, or undo it with 'platformd rollback {id}'"
             ),
             Outcome::Replaced => {
                 format!("another change of {id} has replaced this one; 'platformd status {id}' shows it")

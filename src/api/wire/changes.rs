@@ -11,7 +11,9 @@ use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
 };
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
-use platformd_core::domain::{ActionKind, AppId, GroupSettings, RunSpec, SpecVersion};
+use platformd_core::domain::{
+    Access, ActionKind, AppId, AppVersion, GroupSettings, Object, RunSpec, SpecVersion,
+};
 use platformd_core::state::{ClusterState, InstanceRow, Release, ReleaseOutcome};
 use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
 
@@ -29,11 +31,6 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
         response.dangers.extend(of_ports.iter().map(|text| format!("{app}: {text}")));
         if let (Some(current), Some(new)) = (state.current(app), &change.spec) {
             response.dangers.extend(current.spec.dangers_of_change(app, new));
-            let is_migrating =
-                current.spec.is_migration() && state.app_instances(app).any(InstanceRow::is_live);
-            if is_migrating && change.replaces_instances && preview.restores.is_some() {
-                response.dangers.push(format!("{app} is running, and is stopped before it has finished"));
-            }
         }
     }
     response.dangers.truncate(DANGERS_MAX);
@@ -42,6 +39,35 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
         locked_by: preview.locked_by.iter().map(ToString::to_string).collect(),
         restores: preview.restores,
     });
+}
+
+/// The work that a rollback would interrupt, as far as `access` may see it.
+pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<String> {
+    let is_migrating = |app: &&AppId| {
+        state.current(app).is_some_and(AppVersion::is_migration)
+            && state.app_instances(app).any(InstanceRow::is_live)
+    };
+    let replaced = preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app);
+    let aborted = replaced
+        .filter(is_migrating)
+        .map(|app| format!("{app} is running, and is stopped before it has finished"));
+
+    // The rollback of a project has its own notes about the apps that it leaves.
+    let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
+    let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| row.remaining_apps());
+    let is_left = |app: &&AppId| {
+        access.can_see(Object::App(app)) && preview.apps.iter().all(|change| change.app != **app)
+    };
+    let left = waiting.filter(is_left).collect::<BTreeSet<&AppId>>().into_iter().map(|app| {
+        let project = app.project().filter(|project| !state.releases_of(project).is_empty());
+        let remedy =
+            project.map(|project| format!("; 'platformd rollback {project}' undoes the whole release"));
+        format!(
+            "{app} keeps its new definition, but its deployment is cancelled{}",
+            remedy.unwrap_or_default()
+        )
+    });
+    aborted.chain(left).take(DANGERS_MAX).collect()
 }
 
 /// Reads all from `state`, so that a repeated request gets the same answer.

@@ -124,7 +124,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
         failed_run(state, app),
         relocating_instances(live),
-        outdated(state, live),
+        outdated(state, app, live),
         failing_checks(state, live).map(|checks| checks.message),
         awaiting_replacement(live),
         failing_readiness_checks(live),
@@ -242,13 +242,19 @@ fn relocating_instances(live: &[&InstanceRow]) -> Option<String> {
     }
 }
 
-fn outdated(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
+fn outdated(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Option<String> {
     let is_kept = |row: &&&InstanceRow| {
         row.goal == Goal::Running && is_reachable(row) && !row.is_relocating() && state.is_outdated(row)
     };
     let count = live.iter().filter(is_kept).count();
     let instances = pluralize(count, "outdated instance runs", "outdated instances run");
-    (count > 0).then(|| format!("{instances} until enough replacements are healthy."))
+    (count > 0).then(|| match state.app_deployments(app).next() {
+        Some(_) => format!("{instances} until enough replacements are healthy."),
+        None => format!(
+            "{instances}, since the deployment was cancelled. Repeat the change to finish it, or undo it with \
+             'platformd rollback {app}'."
+        ),
+    })
 }
 
 fn failing_checks(state: &ClusterState, live: &[&InstanceRow]) -> Option<FailingChecks> {

@@ -257,8 +257,7 @@ async fn advises_no_rollback_for_a_failing_command() {
     assert!(!progress.to_string().contains("service_down"), "{progress}");
 }
 
-#[tokio::test]
-async fn aborted_migration_is_not_called_finished() {
+async fn migrating_shop() -> Shop {
     let mut shop = Shop::released().await;
     shop.begin(2).await;
     for _ in 0..10 {
@@ -266,6 +265,36 @@ async fn aborted_migration_is_not_called_finished() {
     }
     let running = shop.live("migrate").remove(0);
     shop.cluster.report_state(&running.id, TaskState::Running);
+    shop
+}
+
+#[tokio::test]
+async fn rollback_of_only_the_migration_names_the_rest_of_its_release() {
+    for (remedy, image) in [("rollback shop", "web:1"), ("rollback shop/web", "web:1"), ("deploy .", "web:2")]
+    {
+        let mut shop = migrating_shop().await;
+        let warnings = [
+            "/shop/migrate is running, and is stopped",
+            "/shop/web keeps its new definition, but its deployment is cancelled; 'platformd rollback /shop'",
+        ];
+        shop.change("rollback shop/migrate", &warnings).await;
+        for command in ["wait shop/web", "explain shop/web"] {
+            // A restart would run the new version on data that is not converted.
+            let text = shop.expect(command, &["cancelled", "'platformd rollback /shop/web'"]).await;
+            assert!(!text.contains("restart"), "{text}");
+        }
+        shop.change(remedy, &[]).await;
+        let web = shop.live("web").remove(0);
+        assert!(!shop.cluster.state.is_outdated(&web), "{remedy}");
+        assert_eq!(shop.spec("web").image(), Some(image));
+        let is_converted = shop.expect("wait shop/migrate", &[]).await.contains("exit 0");
+        assert!(is_converted || image == "web:1", "{remedy}");
+    }
+}
+
+#[tokio::test]
+async fn aborted_migration_is_not_called_finished() {
+    let mut shop = migrating_shop().await;
     shop.change("rollback shop", &["is stopped before it has finished"]).await;
 
     let commands = ["status", "status shop", "explain shop/migrate", "wait shop/migrate"];
