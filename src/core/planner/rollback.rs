@@ -194,6 +194,11 @@ pub fn rollout_failure(
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
     let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
     let why = why.or_else(|| failed_start(state, row)).or_else(|| stalled_pull(state, app));
+    if why.is_none() && current.is_migration() {
+        return Err(format!(
+            "it has not finished within {seconds} s; raise upgradeStrategy.deadlineSeconds, or set waitForDataWork"
+        ));
+    }
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     Err(format!(
         "{ready} of {target} new instances are ready, and no other one became ready for {seconds} s{why}"

@@ -359,6 +359,18 @@ async fn migration_without_a_limit_is_failed_after_a_rollback_and_not_repeated()
 }
 
 #[tokio::test]
+async fn migration_that_misses_its_deadline_names_the_option() {
+    let shop = Shop::running(&[unlimited_migration("1")]).await;
+    shop.deploy(&[unlimited_migration("2")]).await;
+    shop.run(&["migrate"]);
+    let task = shop.task("migrate").unwrap();
+    let statuses = vec![(task.id, TaskStatus::new(TaskState::Running, shop.now(), ""))];
+    shop.0.record(Command::RecordStatuses { agent: task.agent, statuses });
+    shop.wait(3600, &["migrate"]);
+    expect_part(shop.failures(), "it has not finished within 600 s; raise upgradeStrategy.deadlineSeconds");
+}
+
+#[tokio::test]
 async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
     let shop = Shop::new();
     shop.deploy(&[with(unlimited_migration("1"), "instances", json!(2))]).await;
