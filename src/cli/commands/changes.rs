@@ -349,7 +349,11 @@ pub(crate) async fn wait(
     let app = apps::find(master, &id).await?;
     let running: DeploymentList = get(master, "/v1/deployments").await?;
     let ended: DeploymentList = get(master, "/v1/deployments?ended=true").await?;
-    let is_wanted = |it: &&Deployment| !it.is_rollback() && it.changed_apps().any(|app| app == id.as_str());
+    // A deployment that finishes a cancelled one replaces instances without changing their definition.
+    let is_affected = |it: &Deployment| {
+        app.running_deployment() == Some(it.id.as_str()) || it.changed_apps().any(|app| app == id.as_str())
+    };
+    let is_wanted = |it: &&Deployment| !it.is_rollback() && is_affected(it);
     let all = running.deployments.iter().chain(&ended.deployments).filter(is_wanted);
     let latest = all.max_by_key(|it| it.plan.as_ref().map(|plan| &plan.started_at));
     let change = Change::new(
