@@ -40,12 +40,30 @@ pub(super) fn blocked_apps<'a>(
                 .current(app)
                 .is_some_and(|it| it.spec.max_attempts().is_some() || final_failure(state, app).is_some())
     };
-    let (mut next, mut blocked) =
-        (Vec::from_iter(failed.remaining_apps().filter(is_given_up)), BTreeSet::new());
+    waiting_apps(state, failed, failed.remaining_apps().filter(is_given_up).collect())
+}
+
+/// The apps of a deployment that wait, also through others, for one of its migrations.
+pub fn apps_awaiting_migration<'a>(
+    state: &'a ClusterState,
+    deployment: &'a DeploymentRow,
+) -> BTreeSet<&'a AppId> {
+    let is_unfinished = |app: &&AppId| {
+        state.current(app).is_some_and(AppVersion::is_migration) && !state.has_app_finished(app)
+    };
+    waiting_apps(state, deployment, deployment.remaining_apps().filter(is_unfinished).collect())
+}
+
+fn waiting_apps<'a>(
+    state: &'a ClusterState,
+    deployment: &'a DeploymentRow,
+    mut next: Vec<&'a AppId>,
+) -> BTreeSet<&'a AppId> {
+    let mut blocked = BTreeSet::new();
     while let Some(awaited) = next.pop() {
         let is_awaited = |id: &String| id == awaited.as_str() || is_in_group(awaited.as_str(), id);
         // The chain may lead through unchanged apps of the project.
-        for app in failed.remaining_apps().chain(state.apps_in_group(awaited.parent())) {
+        for app in deployment.remaining_apps().chain(state.apps_in_group(awaited.parent())) {
             // An app that is not blocked itself has started, which is all that a dependency with a timeout needs.
             let needs_more = |it: &AppVersion| {
                 blocked.contains(awaited)
@@ -60,7 +78,7 @@ pub(super) fn blocked_apps<'a>(
             }
         }
     }
-    failed.remaining_apps().filter(|app| blocked.contains(app)).collect()
+    deployment.remaining_apps().filter(|app| blocked.contains(app)).collect()
 }
 
 /// The failed migrations and other apps that run again with these edits: those that are deployed again, and those for which an app waits

@@ -265,6 +265,14 @@ impl Rollback<'_> {
     }
 }
 
+/// Gives an app whose upgrade has not begun the version that its instances have. `None` if none of them is outdated.
+pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
+    let outdated = state.app_instances(app).filter(|row| row.is_counted() && state.is_outdated(row));
+    let version = outdated.map(|row| row.version).max()?;
+    let spec = restored_spec(state, state.versions.get(&(app.clone(), version))?, None);
+    Some(Edit::Restore { spec: Box::new(spec), version })
+}
+
 /// The current version, or the earlier one that still runs if no instance of the current one has been placed.
 fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
     let mut version = state.apps.get(app)?.version;

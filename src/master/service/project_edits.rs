@@ -7,13 +7,14 @@ use super::project_info::{is_stopped, jobs_of, made_secrets, spec_before_stop};
 use super::releases::ReleaseRequest;
 use super::{
     Caller, ClusterService, Edit, Preview, SecretUser, ServiceError, StartedDeployment, WriteOptions,
-    secret_users,
+    authorization, secret_users,
 };
 use platformd_core::api_types::projects::RollbackRequest;
 use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::{AppId, Level, Object, Permission, RunSpec, SpecVersion};
-use platformd_core::planner::releases::plan_rollback;
-use platformd_core::state::{ClusterState, DeploymentExtra, Release};
+use platformd_core::planner::apps_awaiting_migration;
+use platformd_core::planner::releases::{plan_rollback, undo_waiting_upgrade};
+use platformd_core::state::{ClusterState, DeploymentExtra, InstanceRow, Release};
 
 #[derive(Clone, Debug)]
 pub enum ProjectEdit {
@@ -75,7 +76,7 @@ pub(super) fn edits(
         ProjectEdit::Stop => Ok(stop(state, id)),
         ProjectEdit::Start => Ok(start(state, id)),
         ProjectEdit::Rollback(request) => roll_back(state, id, request),
-        ProjectEdit::RollbackApp(version) => roll_back_app(state, id, *version),
+        ProjectEdit::RollbackApp(version) => roll_back_app(state, caller, id, *version),
         ProjectEdit::Delete => delete(state, caller, id),
     }
 }
@@ -135,12 +136,40 @@ fn roll_back(
     })
 }
 
-fn roll_back_app(state: &ClusterState, app: &AppId, version: SpecVersion) -> Result<Edits, ServiceError> {
+fn roll_back_app(
+    state: &ClusterState,
+    caller: &Caller,
+    app: &AppId,
+    version: SpecVersion,
+) -> Result<Edits, ServiceError> {
     let missing = || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
     let mut spec = state.versions.get(&(app.clone(), version)).ok_or_else(missing)?.spec.clone();
     spec.reset_keys();
     let edit = Edit::Redefine { spec: Box::new(spec), images_of: Some(version) };
-    Ok(Edits::of_apps(state, vec![(app.clone(), edit)]))
+    let (mut edits, mut notes) = (vec![(app.clone(), edit)], Vec::new());
+    // This ends the app's deployment, which is all that keeps new versions away from data that is not converted.
+    let waiting = state.app_deployments(app).flat_map(|row| apps_awaiting_migration(state, row));
+    let may_change =
+        |other: &&AppId| *other != app && authorization::app(&caller.access, state, other).is_ok();
+    for other in waiting.filter(may_change) {
+        if let Some((edit, effect)) = hold_back(state, other) {
+            edits.push((other.clone(), edit));
+            notes.push((
+                other.clone(),
+                format!("{other} {effect}, since it waits for a migration of the same deployment"),
+            ));
+        }
+    }
+    Ok(Edits { notes, ..Edits::of_apps(state, edits) })
+}
+
+/// The edit that keeps the current version of an app from starting, and its description.
+fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, &'static str)> {
+    if state.app_instances(app).any(InstanceRow::is_counted) {
+        return Some((undo_waiting_upgrade(state, app)?, "is rolled back, too"));
+    }
+    let spec = &state.current(app).filter(|current| !is_stopped(&current.spec))?.spec;
+    Some((scale(spec, 0, false), "is not started"))
 }
 
 fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edits, ServiceError> {

@@ -257,8 +257,9 @@ async fn advises_no_rollback_for_a_failing_command() {
     assert!(!progress.to_string().contains("service_down"), "{progress}");
 }
 
-async fn migrating_shop() -> Shop {
+async fn migrating_shop(new_services: &str) -> Shop {
     let mut shop = Shop::released().await;
+    shop.add_services(new_services);
     shop.begin(2).await;
     for _ in 0..10 {
         shop.step();
@@ -268,33 +269,56 @@ async fn migrating_shop() -> Shop {
     shop
 }
 
+const NEW_SERVICE: &str = "  new: {image: new, restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
+
 #[tokio::test]
-async fn rollback_of_only_the_migration_names_the_rest_of_its_release() {
-    for (remedy, image) in [("rollback shop", "web:1"), ("rollback shop/web", "web:1"), ("deploy .", "web:2")]
-    {
-        let mut shop = migrating_shop().await;
-        let warnings = [
-            "/shop/migrate is running, and is stopped",
-            "/shop/web keeps its new definition, but its deployment is cancelled; 'platformd rollback /shop'",
-        ];
-        shop.change("rollback shop/migrate", &warnings).await;
-        for command in ["wait shop/web", "explain shop/web"] {
-            // A restart would run the new version on data that is not converted.
-            let text = shop.expect(command, &["cancelled", "'platformd rollback /shop/web'"]).await;
-            assert!(!text.contains("restart"), "{text}");
+async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
+    for service in ["migrate", "web"] {
+        let mut shop = migrating_shop(NEW_SERVICE).await;
+        let web = shop.live("web").remove(0).task.unwrap().id;
+        let text = shop.expect(&format!("rollback shop/{service} -d"), &["/shop/new is not started"]).await;
+        assert_eq!(text.contains("/shop/migrate is running, and is stopped"), service == "migrate", "{text}");
+        assert_eq!(text.contains("/shop/web is rolled back, too"), service == "migrate", "{text}");
+        shop.settle(None);
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        assert_eq!(shop.variable("web", "CACHE_KEY"), "key-1");
+        assert_eq!(shop.live("web").remove(0).task.unwrap().id, web);
+        assert_eq!(shop.started("new"), []);
+
+        shop.release(2, "").await;
+        assert_eq!((shop.spec("web").image(), shop.live("new").len()), (Some("web:2"), 1));
+        shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
+    for (remedy, image) in [("rollback shop", "b:1"), ("rollback shop/b", "b:1"), ("deploy .", "b:2")] {
+        let mut shop = Shop::of(&format!(
+            "  a: {{image: 'a:$TAG', restart: always, {CHECK}}}
+  b: {{image: 'b:$TAG', restart: always, depends_on: {{a: {{condition: service_healthy}}}}}}"
+        ));
+        shop.release(1, "").await;
+        shop.begin(2).await;
+        let warning =
+            "/shop/b keeps its new definition, but its deployment is cancelled; 'platformd rollback /shop'";
+        shop.change("rollback shop/a", &[warning]).await;
+        for command in ["wait shop/b", "explain shop/b"] {
+            shop.expect(command, &["cancelled", "'platformd rollback /shop/b'"]).await;
         }
-        shop.change(remedy, &[]).await;
-        let web = shop.live("web").remove(0);
-        assert!(!shop.cluster.state.is_outdated(&web), "{remedy}");
-        assert_eq!(shop.spec("web").image(), Some(image));
-        let is_converted = shop.expect("wait shop/migrate", &[]).await.contains("exit 0");
-        assert!(is_converted || image == "web:1", "{remedy}");
+        shop.expect(&format!("{remedy} -d"), &["exit 0"]).await;
+        if image == "b:2" {
+            shop.expect("wait shop/b --timeout 1s", &["the deployment continues"]).await;
+        }
+        shop.settle(None);
+        assert!(!shop.cluster.state.is_outdated(&shop.live("b")[0]), "{remedy}");
+        assert_eq!(shop.spec("b").image(), Some(image));
     }
 }
 
 #[tokio::test]
 async fn aborted_migration_is_not_called_finished() {
-    let mut shop = migrating_shop().await;
+    let mut shop = migrating_shop("").await;
     shop.change("rollback shop", &["is stopped before it has finished"]).await;
 
     let commands = ["status", "status shop", "explain shop/migrate", "wait shop/migrate"];
