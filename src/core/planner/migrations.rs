@@ -43,15 +43,18 @@ pub(super) fn blocked_apps<'a>(
     waiting_apps(state, failed, failed.remaining_apps().filter(is_given_up).collect())
 }
 
-/// The apps of a deployment that wait, also through others, for one of its migrations.
-pub fn apps_awaiting_migration<'a>(
+/// The migrations of a deployment that have not finished, and the apps that wait for them, also through others.
+pub fn migrations_and_dependents<'a>(
     state: &'a ClusterState,
     deployment: &'a DeploymentRow,
 ) -> BTreeSet<&'a AppId> {
     let is_unfinished = |app: &&AppId| {
         state.current(app).is_some_and(AppVersion::is_migration) && !state.has_app_finished(app)
     };
-    waiting_apps(state, deployment, deployment.remaining_apps().filter(is_unfinished).collect())
+    let migrations: Vec<&AppId> = deployment.remaining_apps().filter(is_unfinished).collect();
+    let mut apps = waiting_apps(state, deployment, migrations.clone());
+    apps.extend(migrations);
+    apps
 }
 
 fn waiting_apps<'a>(

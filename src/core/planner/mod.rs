@@ -55,7 +55,7 @@ pub use every_agent::fit_to_agents;
 pub use intent::Intent;
 pub use jobs::{JobIntent, JobPlan, JobPlanner, plan_start};
 pub use like::run_like;
-pub use migrations::{apps_awaiting_migration, migrations_to_retry};
+pub use migrations::{migrations_and_dependents, migrations_to_retry};
 pub use plan::{TargetApp, plan_deployment};
 pub use prune::postpone_removals;
 pub use reconcile::{Reconciler, Reconciliation, reconcile};

@@ -60,7 +60,7 @@ pub fn plan_deployment(
     Ok(Plan { steps: steps.into_iter().map(|actions| Step { actions }).collect() })
 }
 
-/// Adds the unchanged apps of projects that still wait in a deployment which this one replaces. Otherwise they would keep
+/// Adds the unchanged migrations and apps of projects that still wait in a deployment which this one replaces. Otherwise they would keep
 /// their old instances, or start before the apps that they need.
 fn take_over_waiting<'a>(
     state: &ClusterState,
@@ -74,7 +74,7 @@ fn take_over_waiting<'a>(
     let steps = replaced.values().flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
     for Action { app, kind, .. } in steps.flat_map(|step| &step.actions) {
         if let Some((app, Some((spec, _)))) = target.apps.get_key_value(app)
-            && spec.name_in_project(app).is_some()
+            && (spec.name_in_project(app).is_some() || spec.is_migration())
             && matches!(kind, ActionKind::Scale | ActionKind::Restart)
         {
             changes.entry(app).or_insert(*kind);

@@ -12,7 +12,7 @@ use super::{
 use platformd_core::api_types::projects::RollbackRequest;
 use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::{AppId, Level, Object, Permission, RunSpec, SpecVersion};
-use platformd_core::planner::apps_awaiting_migration;
+use platformd_core::planner::migrations_and_dependents;
 use platformd_core::planner::releases::{plan_rollback, undo_waiting_upgrade};
 use platformd_core::state::{ClusterState, DeploymentExtra, InstanceRow, Release};
 
@@ -148,28 +148,37 @@ fn roll_back_app(
     let edit = Edit::Redefine { spec: Box::new(spec), images_of: Some(version) };
     let (mut edits, mut notes) = (vec![(app.clone(), edit)], Vec::new());
     // This ends the app's deployment, which is all that keeps new versions away from data that is not converted.
-    let waiting = state.app_deployments(app).flat_map(|row| apps_awaiting_migration(state, row));
+    let waiting = state.app_deployments(app).flat_map(|row| migrations_and_dependents(state, row));
     let may_change =
         |other: &&AppId| *other != app && authorization::app(&caller.access, state, other).is_ok();
     for other in waiting.filter(may_change) {
         if let Some((edit, effect)) = hold_back(state, other) {
             edits.push((other.clone(), edit));
-            notes.push((
-                other.clone(),
-                format!("{other} {effect}, since it waits for a migration of the same deployment"),
-            ));
+            notes.push((other.clone(), format!("{other} {effect}")));
         }
     }
     Ok(Edits { notes, ..Edits::of_apps(state, edits) })
 }
 
-/// The edit that keeps the current version of an app from starting, and its description.
-fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, &'static str)> {
-    if state.app_instances(app).any(InstanceRow::is_counted) {
-        return Some((undo_waiting_upgrade(state, app)?, "is rolled back, too"));
-    }
+/// The edit that keeps the current version of an app from starting outside of a deployment, and its description.
+fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, String)> {
     let spec = &state.current(app).filter(|current| !is_stopped(&current.spec))?.spec;
-    Some((scale(spec, 0, false), "is not started"))
+    let is_running = state.app_instances(app).any(|row| row.is_live() && !state.is_outdated(row));
+    if spec.is_migration() && is_running {
+        // An edit that changes nothing makes it a part of the new deployment.
+        return Some((
+            Edit::Scale(spec.instances),
+            "keeps running, and the rollback waits for it".to_owned(),
+        ));
+    }
+    let why = "since a migration of the same deployment has not succeeded";
+    if state.app_instances(app).any(InstanceRow::is_counted) {
+        return Some((undo_waiting_upgrade(state, app)?, format!("is rolled back, too, {why}")));
+    }
+    Some((
+        scale(spec, 0, false),
+        format!("is not started, {why}; after that, 'platformd start {app}' starts it"),
+    ))
 }
 
 fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edits, ServiceError> {

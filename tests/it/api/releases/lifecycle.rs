@@ -279,6 +279,16 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
         let text = shop.expect(&format!("rollback shop/{service} -d"), &["/shop/new is not started"]).await;
         assert_eq!(text.contains("/shop/migrate is running, and is stopped"), service == "migrate", "{text}");
         assert_eq!(text.contains("/shop/web is rolled back, too"), service == "migrate", "{text}");
+        if service == "web" {
+            let migration = shop.live("migrate");
+            (0..10).for_each(|_| shop.step());
+            shop.expect("wait shop/migrate --timeout 1s", &["exit 6"]).await;
+            shop.expect("deploy . -d", &["is being changed by deployment"]).await;
+            assert_eq!(shop.live("migrate"), migration);
+            shop.end(&migration[0], TaskState::Finished, 0);
+            shop.settle(None);
+            shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+        }
         shop.settle(None);
         assert_eq!(shop.spec("web").image(), Some("web:1"));
         assert_eq!(shop.variable("web", "CACHE_KEY"), "key-1");
@@ -289,6 +299,18 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
         assert_eq!((shop.spec("web").image(), shop.live("new").len()), (Some("web:2"), 1));
         shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
     }
+}
+
+#[tokio::test]
+async fn rollback_of_one_service_runs_no_migration_that_had_not_begun() {
+    let mut shop = Shop::released().await;
+    let first_run = shop.started("migrate");
+    shop.edit(2, "DB=2");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    shop.change("rollback shop/db", &["/shop/migrate is rolled back, too", "/shop/web is rolled back, too"])
+        .await;
+    assert_eq!((shop.spec("migrate").image(), shop.started("migrate")), (Some("web:1"), first_run));
+    shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
 }
 
 #[tokio::test]
