@@ -55,9 +55,10 @@ pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
     let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| row.remaining_apps());
-    let is_left = |app: &&AppId| {
-        access.can_see(Object::App(app)) && preview.apps.iter().all(|change| change.app != **app)
-    };
+    // A running migration that the rollback takes over has a note, but no change.
+    let changed = preview.apps.iter().map(|change| &change.app);
+    let handled: BTreeSet<&AppId> = changed.chain(preview.warnings.iter().map(|(app, _)| app)).collect();
+    let is_left = |app: &&AppId| access.can_see(Object::App(app)) && !handled.contains(app);
     let left = waiting.filter(is_left).collect::<BTreeSet<&AppId>>().into_iter().map(|app| {
         let project = app.project().filter(|project| !state.releases_of(project).is_empty());
         let remedy =

@@ -279,6 +279,7 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
         let text = shop.expect(&format!("rollback shop/{service} -d"), &["/shop/new is not started"]).await;
         assert_eq!(text.contains("/shop/migrate is running, and is stopped"), service == "migrate", "{text}");
         assert_eq!(text.contains("/shop/web is rolled back, too"), service == "migrate", "{text}");
+        assert!(!text.contains("keeps its new definition"), "{text}");
         if service == "web" {
             let migration = shop.live("migrate");
             (0..10).for_each(|_| shop.step());
