@@ -371,6 +371,34 @@ async fn migration_that_misses_its_deadline_names_the_option() {
 }
 
 #[tokio::test]
+async fn late_failure_of_a_broken_version_leaves_its_successor_finished() {
+    let shop = Shop::new();
+    shop.deploy(&[unlimited_migration("1")]).await;
+    shop.start("migrate");
+    let broken = shop.task("migrate").unwrap();
+    let body = json!({"definitions": [{"id": "/shop", "apps": [unlimited_migration("2")]}]});
+    shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
+    shop.start("migrate");
+    let corrected = shop.task("migrate").unwrap();
+    let report = |task: &TaskRow, state| {
+        let status = TaskStatus::new(state, shop.now(), "");
+        shop.0.record(Command::RecordStatuses {
+            agent: task.agent.clone(),
+            statuses: vec![(task.id.clone(), status)],
+        });
+    };
+    report(&broken, TaskState::Failed);
+    shop.start("migrate");
+    let repeated = shop.task("migrate").unwrap();
+    assert!(repeated.staged_at > corrected.staged_at);
+
+    report(&corrected, TaskState::Finished);
+    report(&repeated, TaskState::Failed);
+    shop.run(&["migrate"]);
+    assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
+}
+
+#[tokio::test]
 async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
     let shop = Shop::new();
     shop.deploy(&[with(unlimited_migration("1"), "instances", json!(2))]).await;
