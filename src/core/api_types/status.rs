@@ -146,6 +146,8 @@ problem_codes! {
     AppUnreachable = "app_unreachable",
     /// Instances are missing for another reason.
     AppStarting = "app_starting",
+    /// The app's deployment has ended, and instances still have an earlier definition.
+    UpgradeCancelled = "upgrade_cancelled",
     /// A task has failed recently, and was replaced.
     AppRecovering = "app_recovering",
     /// The kernel has killed a task for lack of memory within the last hour.
@@ -236,7 +238,10 @@ impl ProblemCode {
     /// Whether an app does not have the instances of its definition. These problems turn into each other.
     pub fn is_about_instances(self) -> bool {
         self.is_urgent_for_app()
-            || matches!(self, Self::UpgradePaused | Self::AppUnreachable | Self::AppStarting)
+            || matches!(
+                self,
+                Self::UpgradePaused | Self::AppUnreachable | Self::AppStarting | Self::UpgradeCancelled
+            )
     }
 
     /// Whether it passes by itself, or follows from the problem of an agent. Nobody needs to be alerted.

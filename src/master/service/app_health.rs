@@ -135,6 +135,9 @@ fn health<'a>(
         _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
         _ if is_short && instances.has_unreachable => (Some(ProblemCode::AppUnreachable), None),
         _ if is_short => (Some(ProblemCode::AppStarting), None),
+        _ if instances.has_outdated && deploying_since.is_none() => {
+            (Some(ProblemCode::UpgradeCancelled), None)
+        }
         _ => (failure.map(|_| ProblemCode::AppRecovering), None),
     };
     let overdue = instances.awaited_ports.iter().filter(|(_, due_at)| *due_at <= now);

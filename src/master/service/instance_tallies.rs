@@ -23,6 +23,8 @@ pub(super) struct InstanceTally {
     pub has_unconfirmed: bool,
     pub has_failed: bool,
     pub has_live: bool,
+    /// One that has finished, or is reachable and meant to stay.
+    pub has_outdated: bool,
     /// Also of a task that is stopping or unreachable.
     pub has_failed_check: bool,
     pub has_unhealthy: bool,
@@ -65,6 +67,8 @@ impl InstanceTally {
         }
         self.has_failed |= row.has_failed;
         self.has_live |= row.is_live();
+        self.has_outdated |=
+            row.is_counted() && (row.is_finished || reachable.is_some()) && state.is_outdated(row);
         self.has_unreachable |= live.is_some() && reachable.is_none();
         if live.is_some_and(|task| task.is_healthy() == Some(false)) {
             self.has_failed_check = true;

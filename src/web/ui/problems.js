@@ -29,6 +29,7 @@ const LOOKS = {
   app_pending: ['pending', 'has pending instances'],
   upgrade_rolled_back: ['warning', 'could not be upgraded'],
   upgrade_paused: ['warning', 'has a paused upgrade'],
+  upgrade_cancelled: ['warning', 'has an unfinished upgrade'],
   udp_port_unreachable: ['warning', 'gets no UDP from other hosts'],
   app_on_one_host: ['warning', 'runs on one host only'],
 };

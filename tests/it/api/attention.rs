@@ -148,6 +148,26 @@ async fn lists_rolled_back_upgrade_until_next_change() {
 }
 
 #[tokio::test]
+async fn lists_cancelled_upgrade_until_it_is_finished_or_undone() {
+    for cmd in ["new", "old"] {
+        let api = api_with(&["a1"]);
+        put(&api, "web", "old", 1).await;
+        run(&api, |_, _| false);
+        put(&api, "web", "new", 1).await;
+        assert_eq!(lines(&api).await, [""; 0], "the upgrade is running");
+        let deployment = api.state().deployments.values().next().unwrap().id.clone();
+        api.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
+        run(&api, |_, _| false);
+        let expected = "upgrade_cancelled: 1 desired; its upgrade was cancelled, and instances still have an earlier \
+                        definition; repeat the change to finish it, or undo it with 'platformd rollback /web'";
+        assert_eq!(lines(&api).await, [expected]);
+        put(&api, "web", cmd, 1).await;
+        run(&api, |_, _| false);
+        assert_eq!(lines(&api).await, [""; 0], "{cmd}");
+    }
+}
+
+#[tokio::test]
 async fn lists_agent_on_which_different_apps_fail() {
     let api = api_with(&["a1", "a2", "a3"]);
     let is_on_a2 = |_: &ClusterState, row: &InstanceRow| row.task.as_ref().unwrap().agent.as_str() == "a2";

@@ -212,7 +212,7 @@ fn add_agents(
     left_out
 }
 
-/// Describes an app's problem in one line: missing instances, failing tasks or a paused upgrade.
+/// Describes an app's problem in one line: missing instances, failing tasks or an unfinished upgrade.
 fn app_problem(
     state: &ClusterState,
     health: &AppHealth<'_>,
@@ -232,6 +232,12 @@ fn app_problem(
     let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
     let causes = [
         state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
+        (health.problem == Some(ProblemCode::UpgradeCancelled)).then(|| {
+            format!(
+                "its upgrade was cancelled, and instances still have an earlier definition; repeat the change to finish it, \
+                 or undo it with 'platformd rollback {app}'"
+            )
+        }),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {
             format!("last failure {} s ago on {}: {}", now.since(it.at).as_secs(), it.hostname, it.message)

@@ -329,6 +329,7 @@ async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
         for command in ["wait shop/b", "explain shop/b"] {
             shop.expect(command, &["cancelled", "'platformd rollback /shop/b'"]).await;
         }
+        shop.expect("status shop", &["b: 1 desired; its upgrade was cancelled"]).await;
         shop.expect(&format!("{remedy} -d"), &["exit 0"]).await;
         if image == "b:2" {
             shop.expect("wait shop/b --timeout 1s", &["the deployment continues"]).await;
