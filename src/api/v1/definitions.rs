@@ -18,7 +18,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::extract::decoding::decode_json;
 use crate::server::write_request::{WriteRequest, deployment_response};
-use crate::wire::changes::{describe_preview, describe_start};
+use crate::wire::changes::{aborted_migrations, describe_preview, describe_start, migrations_to_abort};
 use crate::wire::decode::AppError;
 use crate::wire::definitions::{Decoder, minimal_json, with_warnings};
 use crate::wire::limits::check_listed;
@@ -115,7 +115,9 @@ pub(crate) async fn deploy(
     let result = context.service.define(definitions, request.options(false)).await;
     let deployment = result.map_err(|error| refused(error, &response.warnings))?;
     add_warnings(&mut response.warnings, &deployment.warnings, &paths);
-    describe_start(&context.store().snapshot(), &deployment, &mut response);
+    let state = context.store().snapshot();
+    response.dangers.extend(aborted_migrations(&state, &deployment));
+    describe_start(&state, &deployment, &mut response);
     extras.apply(&context, &caller, &response.extras).await?;
     Ok(deployment_response(StatusCode::OK, &json!(response), &deployment))
 }
@@ -139,6 +141,7 @@ fn add_preview(
         response.preview = Some(Preview::default());
         if let (Some(preview), Some(definitions)) = (preview, definitions) {
             add_warnings(&mut response.warnings, &preview.warnings, &definitions.paths);
+            response.dangers.extend(migrations_to_abort(view, &preview));
             describe_preview(view, &preview, response);
         }
     }

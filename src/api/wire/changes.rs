@@ -41,16 +41,40 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
     });
 }
 
+/// The migrations that a deployment would stop although no deadline may.
+pub(crate) fn migrations_to_abort(state: &ClusterState, preview: &Preview) -> Vec<String> {
+    let is_protected = |app: &&AppId| protected_runs(state, app).next().is_some();
+    replaced_apps(preview).filter(is_protected).map(describe_abort).take(DANGERS_MAX).collect()
+}
+
+/// As [`migrations_to_abort`], right after the start of the deployment.
+pub(crate) fn aborted_migrations(state: &ClusterState, started: &StartedDeployment) -> Vec<String> {
+    let changes = state.find_deployment(&started.deployment).into_iter().flat_map(|row| &row.changes);
+    let is_aborted = |app: &&AppId| protected_runs(state, app).any(|row| state.is_outdated(row));
+    changes.map(|change| &change.app).filter(is_aborted).map(describe_abort).take(DANGERS_MAX).collect()
+}
+
+fn protected_runs<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<Item = &'a InstanceRow> {
+    let migration = state.current(app).filter(|current| current.is_migration());
+    let rows = migration.into_iter().flat_map(move |_| state.app_instances(app));
+    rows.filter(|row| row.is_live() && state.has_data_work(row))
+}
+
+fn replaced_apps(preview: &Preview) -> impl Iterator<Item = &AppId> {
+    preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app)
+}
+
+fn describe_abort(app: &AppId) -> String {
+    format!("{app} is running, and is stopped before it has finished")
+}
+
 /// The work that a rollback would interrupt, as far as `access` may see it.
 pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<String> {
     let is_migrating = |app: &&AppId| {
         state.current(app).is_some_and(AppVersion::is_migration)
             && state.app_instances(app).any(InstanceRow::is_live)
     };
-    let replaced = preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app);
-    let aborted = replaced
-        .filter(is_migrating)
-        .map(|app| format!("{app} is running, and is stopped before it has finished"));
+    let aborted = replaced_apps(preview).filter(is_migrating).map(describe_abort);
 
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());

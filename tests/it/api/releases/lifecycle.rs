@@ -303,6 +303,22 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
 }
 
 #[tokio::test]
+async fn deploy_warns_before_it_aborts_a_migration() {
+    let mut shop = migrating_shop("").await;
+    let (running, warning) = (shop.live("migrate").remove(0), "/shop/migrate is running, and is stopped");
+    assert!(!shop.expect("deploy . --dry-run", &["exit 0"]).await.contains(warning));
+    shop.edit(3, "");
+    shop.expect("deploy . --dry-run", &[warning]).await;
+    shop.expect("deploy . --force -d", &[warning, "exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert!(
+        shop.live("migrate")
+            .iter()
+            .all(|row| row.id != running.id || row.task.as_ref().unwrap().is_stopping())
+    );
+}
+
+#[tokio::test]
 async fn rollback_of_one_service_runs_no_migration_that_had_not_begun() {
     let mut shop = Shop::released().await;
     let first_run = shop.started("migrate");
