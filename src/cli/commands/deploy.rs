@@ -204,7 +204,8 @@ pub(crate) async fn is_stuck(master: &MasterClient, deployments: &[String], ids:
         let mut deployment = apps::deployment(master, id).await;
         deployment.apps.order_by_key(|it| it.new.ready >= it.new.desired.unwrap_or(0) as usize);
         let own = deployment.apps.iter().filter_map(|it| ids.iter().find(|id| id.as_str() == it.app));
-        let mut is_stuck = deployment.is_rollback();
+        // Another deployment would abort the migration.
+        let mut is_stuck = deployment.is_rollback() && !deployment.has_running_migration;
         for app in own.take(DETAILED_MAX).collect::<Vec<_>>() {
             is_stuck = is_stuck || is_app_stuck(master, app).await;
         }

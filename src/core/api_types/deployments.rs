@@ -22,6 +22,8 @@ pub struct Deployment {
     #[serde(flatten)]
     pub plan: Option<DeploymentPlan>,
     pub rolls_back_to: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_running_migration: bool,
     /// Those of the current step.
     pub apps: Vec<AppDeployment>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,6 +4,7 @@
 
 use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
 use super::kill_selection::victims;
+use super::migrations::final_failure;
 use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
 use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Level, Timestamp};
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
@@ -74,10 +75,19 @@ impl StepPlanner<'_> {
             {
                 false
             }
+            (_, Some(app_version)) if self.has_awaited_migration_failed(app_version) => true,
             (_, Some(app_version)) if self.awaits_starting_dependency(app_version) => false,
             (ActionKind::Scale, Some(app_version)) => self.scale(action, app_version),
             (ActionKind::Restart, Some(app_version)) => self.upgrade(&action.app, app_version),
         }
+    }
+
+    /// A rollback waits for a running migration that it does not change. Nothing would end the rollback after its failure.
+    fn has_awaited_migration_failed(&self, app_version: &AppVersion) -> bool {
+        self.deployment.is_rollback
+            && app_version.is_migration()
+            && self.deployment.changes.iter().all(|change| change.app != app_version.app)
+            && final_failure(self.state, &app_version.app).is_some()
     }
 
     pub(super) fn awaits_starting_dependency(&mut self, dependent: &AppVersion) -> bool {

@@ -18,6 +18,7 @@ impl Deployment {
         let target = row.plan.upgraded_apps().find_map(|app| rollback_target(state, row, app));
         Self {
             rolls_back_to: target.map(|version| version.to_string()),
+            has_running_migration: row.remaining_apps().any(|app| state.has_running_migration(app)),
             apps: current_actions(row).map(|action| AppDeployment::of(state, row, action, now)).collect(),
             ..Self::of(row, DeploymentStatus::Running)
         }

@@ -19,15 +19,24 @@ impl ClusterState {
         self.effective_spec(row)?.max_attempts()
     }
 
+    /// Whether the latest run of a migration has failed or was aborted, and none follows.
+    pub fn has_failed_last_run(&self, app: &AppId) -> bool {
+        self.apps.get(app).is_some_and(|row| row.has_failed_run)
+            && self.current(app).is_some_and(AppVersion::is_migration)
+            && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
+    }
+
     /// Whether a migration is back at a version that had finished, after a later one failed or was aborted. Its instance
     /// says that the work is done, but the data may be half converted.
     pub fn is_finished_before_failed_run(&self, app: &AppId) -> bool {
-        let has_failed_run = self.apps.get(app).is_some_and(|row| row.has_failed_run);
         let is_finished = |row: &InstanceRow| row.is_finished && row.is_counted() && !self.is_outdated(row);
-        has_failed_run
-            && self.current(app).is_some_and(AppVersion::is_migration)
-            && self.app_instances(app).any(is_finished)
-            && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
+        self.has_failed_last_run(app) && self.app_instances(app).any(is_finished)
+    }
+
+    /// Whether the app is a migration, and a task of its current configuration is live.
+    pub fn has_running_migration(&self, app: &AppId) -> bool {
+        self.current(app).is_some_and(AppVersion::is_migration)
+            && self.app_instances(app).any(|row| row.is_live() && !self.is_outdated(row))
     }
 
     /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.

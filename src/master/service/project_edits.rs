@@ -163,8 +163,7 @@ fn roll_back_app(
 /// The edit that keeps the current version of an app from starting outside of a deployment, and its description.
 fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, String)> {
     let spec = &state.current(app).filter(|current| !is_stopped(&current.spec))?.spec;
-    let is_running = state.app_instances(app).any(|row| row.is_live() && !state.is_outdated(row));
-    if spec.is_migration() && is_running {
+    if state.has_running_migration(app) {
         // An edit that changes nothing makes it a part of the new deployment.
         return Some((
             Edit::Scale(spec.instances),

@@ -59,11 +59,14 @@ pub(super) fn is_ahead_of_step(state: &ClusterState, app: &AppId) -> bool {
 
 /// Why an instance stays stopped. `None` until the rest of the deployment is done.
 pub(super) fn final_exit(state: &ClusterState, app: &AppId, deployment: &str) -> Option<String> {
-    let policy = state.current(app)?.spec.restart_policy()?;
+    let is_done = state.deployments.values().all(|row| row.id.as_str() != deployment);
+    let spec = &state.current(app).filter(|_| is_done)?.spec;
+    if spec.instances > 0 && state.has_failed_last_run(app) && !state.is_finished_before_failed_run(app) {
+        let reason = "its last run failed or was aborted; it runs again at the next deploy";
+        return state.app_deployments(app).next().is_none().then(|| reason.to_owned());
+    }
+    let policy = spec.restart_policy()?;
     let task =
         state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?.task.as_ref()?;
-    let is_done = state.deployments.values().all(|row| row.id.as_str() != deployment);
-    is_done.then(|| {
-        format!("{}; with 'restart: {policy}', it runs again at the next deploy", task.status.message)
-    })
+    Some(format!("{}; with 'restart: {policy}', it runs again at the next deploy", task.status.message))
 }

@@ -29,6 +29,7 @@ pub use self::stored_images::LackingBlobs;
 use super::app_health::health_from_tallies;
 use super::{AppHealth, InstanceTallies};
 use platformd_base::store::View;
+use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
@@ -230,6 +231,8 @@ fn app_problem(
     let states =
         states.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
     let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
+    let is_run_by_next_deploy = health.status == AppStatus::Failed
+        && state.current(app).is_some_and(|current| current.spec.max_attempts().is_some());
     let causes = [
         state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
         (health.problem == Some(ProblemCode::UpgradeCancelled)).then(|| {
@@ -238,6 +241,7 @@ fn app_problem(
                  or undo it with 'platformd rollback {app}'"
             )
         }),
+        is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {
             format!("last failure {} s ago on {}: {}", now.since(it.at).as_secs(), it.hostname, it.message)

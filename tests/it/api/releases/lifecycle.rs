@@ -303,6 +303,38 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
 }
 
 #[tokio::test]
+async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_failure() {
+    const ADMIN: &str = "  admin: {image: 'admin:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
+    // With another service that goes back, the deployment is not rolled back automatically.
+    for other in [ADMIN, ""] {
+        let mut shop = Shop::at(Level::LATEST);
+        shop.add_services(other);
+        shop.release(1, "").await;
+        shop.begin(2).await;
+        (0..10).for_each(|_| shop.step());
+        let migration = shop.live("migrate").remove(0);
+        shop.cluster.report_state(&migration.id, TaskState::Running);
+        shop.expect("rollback shop/web -d", &["the rollback waits for it", "exit 0"]).await;
+        (0..10).for_each(|_| shop.step());
+        shop.expect("deploy . -d", &["is being changed by deployment"]).await;
+
+        assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        // The cursor keeps the answer from waiting for the task's output.
+        let cursor = json!({"failedTask": migration.task.unwrap().id});
+        let version = shop.cluster.state.apps.get(&id("migrate")).unwrap().version.to_string();
+        let change = json!({"app": id("migrate"), "deployment": "", "version": version, "cursor": cursor});
+        let progress = shop.api().post("/v1/progress", json!({"changes": [change]})).await.json();
+        assert_eq!(progress["changes"][0]["outcome"], "does_not_start", "{progress}");
+        shop.expect("status shop", &["migrate: 1 desired; it runs again at the next deploy"]).await;
+
+        shop.release(2, "").await;
+        shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+        assert!(!shop.expect("status shop", &[]).await.contains("Needs attention"));
+    }
+}
+
+#[tokio::test]
 async fn deploy_warns_before_it_aborts_a_migration() {
     let mut shop = migrating_shop("").await;
     let (running, warning) = (shop.live("migrate").remove(0), "/shop/migrate is running, and is stopped");
