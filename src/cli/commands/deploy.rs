@@ -126,7 +126,7 @@ pub(crate) async fn deploy(
     let (definitions, dry_run, prune) = (documents.values.clone(), *dry_run, *prune);
     let mut request =
         directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
-    let confirmed = release::prepare(master, &mut request, flags).await?;
+    let confirmed = release::prepare(master, &mut request, flags, force).await?;
     let response = submit(master, request, force).await?;
     if response.status == StatusCode::NOT_FOUND {
         if !directory.is_empty() {

@@ -183,7 +183,7 @@ impl LoadedProject {
             local_images::push_tree(master, tree).await?;
         }
         let mut request = self.directory.add_to(self.request(&converted, &cluster)?);
-        let confirmed = super::release::prepare(master, &mut request, flags).await?;
+        let confirmed = super::release::prepare(master, &mut request, flags, force).await?;
         let response = submit(master, request, force).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(needs_upgrade(master, "Compose files"));

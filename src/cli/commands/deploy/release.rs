@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::DeployFlags;
+use super::{DeployFlags, is_stuck};
 use crate::ExitError;
 use crate::client::http::{MasterClient, send_change};
 use crate::client::json::Json;
 use crate::commands::releases;
 use crate::documents::print_warnings;
+use crate::follow::accepted::locked;
 use crate::output::print_note;
 use crate::output::screen::confirm_despite_pipe;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
@@ -29,6 +30,7 @@ pub(super) async fn prepare(
     master: &MasterClient,
     request: &mut DeployRequest,
     flags: &DeployFlags,
+    force: bool,
 ) -> Result<Vec<String>, ExitError> {
     if flags.dry_run {
         return Ok(Vec::new());
@@ -52,6 +54,15 @@ pub(super) async fn prepare(
     // If this is refused, so is the request itself, whose errors are reported.
     let response: DeployResponse =
         send_change(master, Method::POST, "/v1/definitions", Some(dry_run)).await?.body_or_default();
+    // A question about a change that is then refused would be misleading.
+    let locks = response.preview.map(|preview| preview.locked_by).unwrap_or_default();
+    if !force
+        && !response.dangers.is_empty()
+        && !locks.is_empty()
+        && !is_stuck(master, &locks, &response.apps).await
+    {
+        return Err(locked(master, &locks, &response.apps).await);
+    }
     confirm_dangers(&response.dangers, false)?;
     Ok(response.dangers)
 }

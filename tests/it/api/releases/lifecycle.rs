@@ -341,6 +341,9 @@ async fn deploy_warns_before_it_aborts_a_migration() {
     assert!(!shop.expect("deploy . --dry-run", &["exit 0"]).await.contains(warning));
     shop.edit(3, "");
     shop.expect("deploy . --dry-run", &[warning]).await;
+    let refusal = shop.expect("tty deploy . -d", &["is being changed by deployment", "exit 1"]).await;
+    assert!(!refusal.contains(warning), "{refusal}");
+    shop.expect("tty deploy . --force -d", &[warning, "[y/N]", "exit 1"]).await;
     shop.expect("deploy . --force -d", &[warning, "exit 0"]).await;
     (0..10).for_each(|_| shop.step());
     assert!(
