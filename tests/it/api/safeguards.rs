@@ -147,6 +147,14 @@ impl Shop {
         self.run(&[name]);
     }
 
+    /// Adds a second agent, and makes the first unreachable.
+    fn replace_agent(&self) {
+        let first = an_agent("a1").info();
+        self.0.record(an_agent("a2").register());
+        let (agent, run) = (first.id, first.incarnation.run);
+        self.0.record(Command::MarkAgentUnreachable { agent, run, since: self.now() });
+    }
+
     fn end_pull(&self, name: &str, outcome: Result<ImageDigests, String>) {
         let (task, config) =
             (self.task(name).unwrap(), self.0.state().current(&id(name)).unwrap().last_config_change);
@@ -420,6 +428,31 @@ async fn failed_run_is_not_recorded_while_masters_of_0_3_0_would_not() {
     shop.deploy(&[unlimited_migration("1")]).await;
     shop.fail("migrate");
     assert!(!shop.0.state().apps.get(&id("migrate")).unwrap().has_failed_run);
+}
+
+#[tokio::test]
+async fn migration_that_is_replaced_during_the_rollback_of_another_app_still_runs() {
+    for is_lost in [true, false] {
+        let release = |tag| [unlimited_migration(tag), dependent("web", tag), dependent("admin", tag)];
+        let shop = Shop::running(&release("1")).await;
+        let body = json!({"version": shop.0.state().apps.get(&id("web")).unwrap().version.to_string()});
+        shop.deploy(&release("2")).await;
+        shop.start("migrate");
+        shop.0.post("/v1/apps/shop/web/rollback?force=true", body).await.expect_status(200);
+        shop.run(&["migrate"]);
+
+        let first = shop.task("migrate").unwrap().id;
+        if is_lost {
+            shop.replace_agent();
+        } else {
+            shop.0.delete(&format!("/v2/apps/shop/migrate/tasks/{first}?wipe=true")).await.expect_status(200);
+        }
+        shop.run(&["migrate"]);
+        assert_eq!(shop.status("migrate").await, "deploying");
+        assert_ne!(shop.task("migrate").unwrap().id, first);
+        shop.run(&[]);
+        assert_eq!(shop.status("migrate").await, "finished");
+    }
 }
 
 #[tokio::test]

@@ -4,9 +4,9 @@ use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
 use super::owner;
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
-use crate::domain::{AppId, Completion, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
+use crate::domain::{AppId, Completion, Goal, InstanceId, Level, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
-use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow};
+use crate::state::{AppRow, ClusterState, InstanceRow, Refusal, TaskRow};
 
 pub(super) fn create(
     state: &mut ClusterState,
@@ -75,7 +75,13 @@ fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
         state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required));
     (must_end || predecessor == Some(EndedPredecessor::Finished))
         && state.app_deployments(app).any(|deployment| deployment.is_rollback)
-        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
+        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data && is_restored(state, row))
+}
+
+/// Whether a rollback has given the app its version. A rollback may also wait for a migration that it does not change.
+fn is_restored(state: &ClusterState, app: &AppRow) -> bool {
+    let origin = app.deployment.as_ref().and_then(|id| state.find_deployment(id));
+    state.level() < Level::V0_4 || origin.is_some_and(|deployment| deployment.is_rollback)
 }
 
 /// Sets the goal of instances and stops their tasks. With `is_final`, an instance that drains before it stops cannot
