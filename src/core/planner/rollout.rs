@@ -12,7 +12,8 @@ use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::capacity::{Bounds, Counts, next_batch};
 use super::kill_selection::victims;
 use crate::domain::{
-    AppId, AppVersion, Fallback, Rollout, RolloutMode, RolloutPhase, TaskId, Timestamp, Traffic,
+    AppId, AppVersion, Fallback, InstanceId, Level, Rollout, RolloutMode, RolloutPhase, TaskId, Timestamp,
+    Traffic,
 };
 use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, InstanceRow, TaskRow};
 
@@ -96,6 +97,9 @@ impl StepPlanner<'_> {
         }
         if rollout.paused.is_some() {
             self.replace_stopped(app, app_version);
+            return false;
+        }
+        if app_version.is_migration() && self.stop_earlier_runs(app) {
             return false;
         }
         let counts = rollout_counts(self.state, app, self.now);
@@ -204,6 +208,23 @@ impl StepPlanner<'_> {
             self.check_again_at(at);
         }
         at <= self.now
+    }
+
+    /// Keeps two versions of a migration from working on the data at once. Returns whether an earlier one has yet to stop.
+    fn stop_earlier_runs(&mut self, app: &AppId) -> bool {
+        let state = self.state;
+        if state.level() < Level::V0_4 {
+            return false;
+        }
+        let app_instances = AppInstances::of(state, app);
+        let is_earlier_run =
+            |row: &&&InstanceRow| state.is_outdated(row) && (row.is_live() || row.is_pending());
+        let runs = app_instances.counted.iter().filter(is_earlier_run);
+        let runs: Vec<InstanceId> = runs.map(|row| row.id.clone()).collect();
+        let is_waiting = !runs.is_empty() || app_instances.stopping.iter().any(|row| is_earlier_run(&row));
+        let to_stop = self.ready_to_stop(runs);
+        self.decommission(app, to_stop, None, REPLACED);
+        is_waiting
     }
 
     /// Stops instances of other versions that have never received requests, for example after two changes in a row.

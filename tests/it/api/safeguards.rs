@@ -81,6 +81,11 @@ impl Shop {
 
     /// Does the work of the leader and the agents for 20 s. Only the test starts tasks and ends pulls of the `manual` apps.
     fn run(&self, manual: &[&str]) {
+        self.run_watching(manual, |_| {});
+    }
+
+    /// `watch` gets the state after each placement.
+    fn run_watching(&self, manual: &[&str], watch: impl Fn(&ClusterState)) {
         let api = &self.0;
         for _ in 0..20 {
             api.clock.advance(Duration::from_secs(1));
@@ -97,6 +102,7 @@ impl Shop {
             intents.into_iter().for_each(|intent| api.record(intent.into()));
             let placements = run_cycle(&SchedulingView::of(&api.state(), Default::default()), now).placements;
             api.record(Command::LaunchTasks { placements, seen_at: 0 });
+            watch(&api.state());
             for update in simulated_agent_updates(&api.state(), now, |_| true) {
                 let app = match &update {
                     Command::RecordPull { result, .. } => result.task.app(),
@@ -379,55 +385,49 @@ async fn migration_that_misses_its_deadline_names_the_option() {
 }
 
 #[tokio::test]
-async fn late_failure_of_a_broken_version_leaves_its_successor_finished() {
+async fn two_versions_of_a_migration_never_run_at_once() {
+    for (migration, has_ended) in [
+        (unlimited_migration as fn(&str) -> Value, true),
+        (unlimited_migration, false),
+        (|tag| with(migrate(tag), "dependencies", json!([])), false),
+    ] {
+        let shop = Shop::new();
+        shop.deploy(&[migration("1")]).await;
+        shop.start("migrate");
+        if has_ended {
+            shop.report("migrate", TaskState::Failed, Vec::new());
+        }
+        let body = json!({"definitions": [{"id": "/shop", "apps": [migration("2")]}]});
+        shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
+        for _ in 0..3 {
+            shop.run_watching(&["migrate"], |state| {
+                assert!(state.app_instances(&id("migrate")).filter(|row| row.is_live()).count() <= 1);
+            });
+        }
+        assert!(shop.0.state().has_running_migration(&id("migrate")));
+        shop.report("migrate", TaskState::Finished, Vec::new());
+        shop.run(&["migrate"]);
+        assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
+    }
+}
+
+#[tokio::test]
+async fn late_end_of_a_broken_version_leaves_its_successor_finished() {
     let shop = Shop::new();
     shop.deploy(&[unlimited_migration("1")]).await;
     shop.start("migrate");
     let broken = shop.task("migrate").unwrap();
+    shop.replace_agent();
     let body = json!({"definitions": [{"id": "/shop", "apps": [unlimited_migration("2")]}]});
     shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
     shop.start("migrate");
-    let corrected = shop.task("migrate").unwrap();
-    let report = |task: &TaskRow, state| {
-        let status = TaskStatus::new(state, shop.now(), "");
-        shop.0.record(Command::RecordStatuses {
-            agent: task.agent.clone(),
-            statuses: vec![(task.id.clone(), status)],
-        });
-    };
-    report(&broken, TaskState::Failed);
-    shop.start("migrate");
-    let repeated = shop.task("migrate").unwrap();
-    assert!(repeated.staged_at > corrected.staged_at);
-
-    report(&corrected, TaskState::Finished);
-    report(&repeated, TaskState::Failed);
-    shop.run(&["migrate"]);
-    assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
-}
-
-#[tokio::test]
-async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
-    let shop = Shop::new();
-    shop.deploy(&[with(unlimited_migration("1"), "instances", json!(2))]).await;
-    shop.start("migrate");
     shop.report("migrate", TaskState::Finished, Vec::new());
-    shop.start("migrate");
-    let surplus = shop.task("migrate").unwrap().id;
-    let path = format!("/v2/apps/shop/migrate/tasks/{surplus}?scale=true&force=true");
-    shop.0.delete(&path).await.expect_status(200);
+
+    shop.0.record(an_agent("a1").register());
+    let statuses = vec![(broken.id, TaskStatus::new(TaskState::Failed, shop.now(), ""))];
+    shop.0.record(Command::RecordStatuses { agent: broken.agent, statuses });
     shop.run(&["migrate"]);
     assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
-}
-
-#[tokio::test]
-async fn failed_run_is_not_recorded_while_masters_of_0_3_0_would_not() {
-    let shop = Shop(TestApi::default());
-    shop.0.record(Command::RaiseLevel { level: Level::V0_3 });
-    shop.0.record(an_agent("a1").register());
-    shop.deploy(&[unlimited_migration("1")]).await;
-    shop.fail("migrate");
-    assert!(!shop.0.state().apps.get(&id("migrate")).unwrap().has_failed_run);
 }
 
 #[tokio::test]
@@ -453,6 +453,30 @@ async fn migration_that_is_replaced_during_the_rollback_of_another_app_still_run
         shop.run(&[]);
         assert_eq!(shop.status("migrate").await, "finished");
     }
+}
+
+#[tokio::test]
+async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
+    let shop = Shop::new();
+    shop.deploy(&[with(unlimited_migration("1"), "instances", json!(2))]).await;
+    shop.start("migrate");
+    shop.report("migrate", TaskState::Finished, Vec::new());
+    shop.start("migrate");
+    let surplus = shop.task("migrate").unwrap().id;
+    let path = format!("/v2/apps/shop/migrate/tasks/{surplus}?scale=true&force=true");
+    shop.0.delete(&path).await.expect_status(200);
+    shop.run(&["migrate"]);
+    assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
+}
+
+#[tokio::test]
+async fn failed_run_is_not_recorded_while_masters_of_0_3_0_would_not() {
+    let shop = Shop(TestApi::default());
+    shop.0.record(Command::RaiseLevel { level: Level::V0_3 });
+    shop.0.record(an_agent("a1").register());
+    shop.deploy(&[unlimited_migration("1")]).await;
+    shop.fail("migrate");
+    assert!(!shop.0.state().apps.get(&id("migrate")).unwrap().has_failed_run);
 }
 
 #[tokio::test]

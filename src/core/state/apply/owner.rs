@@ -71,14 +71,11 @@ fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow
 /// Whether another instance has done the work of `task`.
 fn is_superseded(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> bool {
     // Without a limit there can be a spare copy, such as one whose agent was unreachable.
-    let is_unlimited = state.max_attempts(row).is_none();
-    let may_be_spare = is_unlimited && !state.is_outdated(row);
-    // A broken version is repeated until its successor has finished, so its last attempt can be the later one.
-    let since = if is_unlimited { task.staged_at.min(row.version.0) } else { task.staged_at };
+    let may_be_spare = state.max_attempts(row).is_none() && !state.is_outdated(row);
     state.app_instances(&row.app).filter(|other| other.is_finished).any(|other| {
         // A rollback gives its own version to the instance of an earlier run.
-        let is_later =
-            other.version > row.version && other.task.as_ref().is_some_and(|later| later.staged_at > since);
+        let is_later = other.version > row.version
+            && other.task.as_ref().is_some_and(|later| later.staged_at > task.staged_at);
         is_later || (may_be_spare && !state.is_outdated(other))
     })
 }
