@@ -280,7 +280,8 @@ impl Followed {
                 format!("{apps} rolled back, because {}", progress.reason.unwrap_or_default())
             }
             Outcome::DoesNotStart if progress.reason.is_some() => {
-                format!("{id} does not start: {}", progress.reason.unwrap_or_default())
+                let what = if progress.must_end { "has not succeeded" } else { "does not start" };
+                format!("{id} {what}: {}", progress.reason.unwrap_or_default())
             }
             Outcome::DoesNotStart if self.has_output => {
                 format!(

@@ -128,6 +128,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
             failure: explanation.last_failure.or_else(|| app.failure().cloned().map(Into::into)),
             fails_on_one_agent: false,
             has_attempts_left: false,
+            must_end: false,
             shortest_run: app.tasks.iter().map(|task| age(&task.started_at)).min().unwrap_or(Duration::MAX),
             min_run: if has_checks { Duration::ZERO } else { min_ready },
             version: app.version,

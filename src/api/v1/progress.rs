@@ -26,7 +26,7 @@ use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use platformd_core::domain::{AppId, Completion, DeploymentId, Object, Permission, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, Object, Permission, Timestamp};
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
@@ -141,8 +141,6 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
             (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
         }
         progress.not_listening = not_listening.min(progress.instances.ready);
-        progress.must_end =
-            state.current(app).is_some_and(|it| it.spec.completion == Some(Completion::Required));
         progress.has_failed_run = state.is_finished_before_failed_run(app);
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
@@ -219,6 +217,7 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
                     && state
                         .app_instances(app)
                         .any(|it| !state.is_outdated(it) && (it.has_failed || it.retries.is_some())),
+            must_end: current.is_migration(),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }

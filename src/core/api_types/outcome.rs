@@ -52,6 +52,8 @@ pub struct AppFacts {
     pub fails_on_one_agent: bool,
     /// Whether `maxAttempts` decides when the deployment has failed.
     pub has_attempts_left: bool,
+    /// Whether it is a migration. One can be running without a deployment that waits for it.
+    pub must_end: bool,
     /// How long the youngest task has been running.
     pub shortest_run: Duration,
     /// How long it must run, unless `instances` takes that into account.
@@ -72,6 +74,7 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
     let mut progress =
         ChangeProgress { app: app.to_string(), deployment, version, cursor, ..ChangeProgress::default() };
     let is_running = facts.status == DeploymentStatus::Running;
+    progress.must_end = facts.app.as_ref().is_some_and(|app| app.must_end);
     progress.outcome = match facts.app {
         // A deployment deletes the apps that it omits last, and only if it gets that far.
         Some(app) if kind == ChangeKind::Deletion && app.version < progress.version => {
@@ -92,7 +95,8 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
             let failure = app.failure.filter(|it| it.task.timestamp > progress.version);
             progress.failure = count_failure(&mut progress.cursor, failure, now);
             let (instances, cursor) = (&progress.instances, &mut progress.cursor);
-            let is_settled = instances.is_settled() && !app.is_deploying;
+            let has_work_left = app.must_end && instances.finished < instances.desired;
+            let is_settled = instances.is_settled() && !app.is_deploying && !has_work_left;
             cursor.settled_since = is_settled.then(|| cursor.settled_since.unwrap_or(now));
             let min_run = if cursor.failures > 0 { app.min_run.max(STABLE_TIME) } else { app.min_run };
             let is_stable =
