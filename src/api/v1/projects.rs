@@ -22,7 +22,7 @@ use platformd_core::api_types::definitions::{DeployResponse, Warning};
 use platformd_core::api_types::projects::{
     AppRollbackRequest, MESSAGE_BYTES_MAX, ProjectInfo, RollbackRequest,
 };
-use platformd_core::domain::{AppId, SpecVersion, Timestamp};
+use platformd_core::domain::{AppId, AppVersion, SpecVersion, Timestamp};
 use platformd_master::service::{ProjectEdit, project_info};
 
 /// Of the names in `include`, and of warnings.
@@ -149,6 +149,13 @@ async fn change(
     if let Some(row) = state.find_deployment(&started.deployment) {
         let defined = row.changes.iter().filter(|change| change.after.is_some());
         let apps: BTreeSet<AppId> = defined.map(|change| change.app.clone()).collect();
+        let is_awaited = |app: &&AppId| {
+            row.is_rollback
+                && !apps.contains(*app)
+                && state.current(app).is_some_and(AppVersion::is_migration)
+        };
+        let awaited: BTreeSet<&AppId> = row.actions().map(|action| &action.app).filter(is_awaited).collect();
+        response.awaited = awaited.into_iter().cloned().collect();
         response.apps = apps.into_iter().collect();
     }
     Ok(deployment_response(StatusCode::OK, &json!(response), &started))

@@ -13,12 +13,14 @@ use crate::client::http::{MasterClient, error_message, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::App;
 use crate::definitions::{definition, replace, restore_pod};
+use crate::documents::print_warnings;
 use crate::follow::accepted::started_changes;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Named};
 use crate::old_masters::needs_upgrade;
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, MasterAddress, apps, exit_code};
+use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployResponse, Preview};
 use platformd_core::api_types::projects::{AppRollbackRequest, RollbackRequest, SecretChoice};
 use platformd_core::domain::AppId;
@@ -127,7 +129,26 @@ async fn roll_back_project(
     let request = RollbackRequest { to: planned.restores, dry_run: false, ..request };
     let response = post(master, &resource, Json::of(&request), exit_code::FAILED).await?;
     response.releases.iter().try_for_each(releases::announce)?;
-    follow(master, &started_changes(response, ChangeKind::Definition), &flags.follow).await
+    follow_rollback(master, response, &flags.follow).await
+}
+
+/// A rollback succeeds even if a migration fails that it has waited for, so that failure is only a warning.
+async fn follow_rollback(
+    master: &MasterClient,
+    mut response: DeployResponse,
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let awaited = std::mem::take(&mut response.awaited);
+    follow(master, &started_changes(response, ChangeKind::Definition), flags).await?;
+    for id in awaited.iter().filter(|_| !flags.detach) {
+        if apps::find_with_summary(master, id).await?.summary.status == AppStatus::Failed {
+            print_warnings(&[format!(
+                "the last run of {id} failed; check the data that it may have changed; 'platformd logs {id}' shows its \
+                 output"
+            )])?;
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the number of instances. Without `--to`, does nothing if the latest upgrade has already been undone.
@@ -154,7 +175,8 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
             }
         },
     };
-    let changes = if releases::are_supported(master).await? {
+    let announce = || print(&format!("{id}: back to version {version}\n"));
+    if releases::are_supported(master).await? {
         let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
         let resource = format!("apps{id}");
         // As in 0.3.0.
@@ -167,21 +189,23 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
             apps: vec![id.clone()],
             ..post(master, &resource, request(false), invalid_code).await?
         };
-        started_changes(response, ChangeKind::Definition)
-    } else if flags.dry_run {
+        announce()?;
+        return follow_rollback(master, response, &flags.follow).await;
+    }
+    let change = if flags.dry_run {
         return Err(needs_upgrade(master, "rollback --dry-run"));
     } else if app.is_pod() {
-        vec![restore_pod(master, &id, version).await?]
+        restore_pod(master, &id, version).await?
     } else {
         if !app.secrets.is_empty() {
             print_note(
                 "until all masters have 0.4.0, a rollback may keep the current files and secret variables",
             );
         }
-        vec![replace(master, &id, &app, &definition, true, Some(version)).await?]
+        replace(master, &id, &app, &definition, true, Some(version)).await?
     };
-    print(&format!("{id}: back to version {version}\n"))?;
-    follow(master, &changes, &flags.follow).await
+    announce()?;
+    follow(master, &[change], &flags.follow).await
 }
 
 /// `None` unless `to` is the number of a release that has the app.

@@ -57,6 +57,9 @@ pub struct DeployResponse {
     /// Those that the deployment has made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub releases: Vec<super::projects::ReleaseInfo>,
+    /// The migrations that a rollback waits for, but does not change. It succeeds even if they fail.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<AppId>,
 }
 
 /// A job or an autoscaling policy of the request.

@@ -105,6 +105,8 @@ pub(super) struct Edits {
     pub(super) notes: Vec<(AppId, String)>,
     pub(super) release: Option<ReleaseRequest>,
     pub(super) extras: Vec<DeploymentExtra>,
+    /// Makes the deployment a rollback, even if no edit does. No failure undoes a rollback.
+    pub(super) is_rollback: bool,
 }
 
 impl Edits {

@@ -157,7 +157,10 @@ fn roll_back_app(
             notes.push((other.clone(), format!("{other} {effect}")));
         }
     }
-    Ok(Edits { notes, ..Edits::of_apps(state, edits) })
+    // Otherwise the failure of that migration would undo the rollback, although an earlier version does not need it.
+    let is_rollback = edits.iter().any(|(other, _)| other != app && state.has_running_migration(other))
+        && state.current(app).is_some_and(|current| version < current.last_config_change);
+    Ok(Edits { notes, is_rollback, ..Edits::of_apps(state, edits) })
 }
 
 /// The edit that keeps the current version of an app from starting outside of a deployment, and its description.

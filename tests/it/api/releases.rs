@@ -7,14 +7,20 @@ mod restored;
 mod secret_variables;
 
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use axum::extract::Request;
 use platformd::domain::{AppId, InstanceId, Level, RunSpec, TaskState};
 use platformd::keyring::{Keyring, Plaintext};
 use platformd::service::{Caller, ClusterService, Definitions, Edit, WriteOptions};
 use platformd::state::Command;
 use platformd::testkit::{TestCluster, an_agent, has_programs};
 use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tower::ServiceExt as _;
 
 use super::test_api::{START_MILLIS, TestApi};
 use crate::spawned::{NO_CONFIG_HOME, binary, platformd};
@@ -89,9 +95,43 @@ impl Shop {
     /// After `tty`, the command runs on a terminal, where no question is confirmed.
     async fn expect(&mut self, line: &str, parts: &[&str]) -> String {
         let api = self.api();
+        let text = self.spawn(line, api.router.clone()).await.await.unwrap();
+        self.cluster.state = (*api.state()).clone();
+        parts.iter().for_each(|part| assert!(text.contains(part), "{line}: no {part:?} in\n{text}"));
+        text
+    }
+
+    /// The output of a command that follows its change, while `simulate` moves the cluster on.
+    async fn follow(&mut self, line: &str, simulate: impl FnOnce(&mut Self)) -> String {
+        let api = self.api();
+        let (later, current) = watch::channel(None::<Router>);
+        let (earlier, is_following) = (api.router.clone(), Arc::new(Notify::new()));
+        let notify = Arc::clone(&is_following);
+        let router = Router::new().fallback(move |request: Request| async move {
+            let mut current = current;
+            if request.uri().path() == "/v1/progress" {
+                notify.notify_one();
+                current.wait_for(Option::is_some).await.unwrap();
+            }
+            let router = current.borrow().clone().unwrap_or(earlier);
+            router.oneshot(request).await
+        });
+        let mut command = self.spawn(line, router).await;
+        tokio::select! {
+            () = is_following.notified() => {}
+            text = &mut command => panic!("{line} follows nothing:\n{}", text.unwrap()),
+        }
+        self.cluster.state = (*api.state()).clone();
+        simulate(self);
+        later.send_replace(Some(self.api().router));
+        command.await.unwrap()
+    }
+
+    /// The task returns the command's output and exit code.
+    async fn spawn(&self, line: &str, router: Router) -> JoinHandle<String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let server = tokio::spawn(axum::serve(listener, api.router.clone()).into_future());
+        let server = tokio::spawn(axum::serve(listener, router).into_future());
         let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
         if let Some(line) = line.strip_prefix("tty ") {
             command = std::process::Command::new("script");
@@ -100,13 +140,12 @@ impl Shop {
         }
         command.current_dir(self.dir.path()).env("PLATFORMD_URL", url).env("GITHUB_SHA", "9f2c1ab00000");
         command.env("GIT_DIR", "none").env_remove("TAG").env_remove("DB").env_remove("DB_PASSWORD");
-        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        server.abort();
-        self.cluster.state = (*api.state()).clone();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let text = format!("{text}exit {}", output.status.code().unwrap());
-        parts.iter().for_each(|part| assert!(text.contains(part), "{line}: no {part:?} in\n{text}"));
-        text
+        tokio::task::spawn_blocking(move || {
+            let output = command.output().unwrap();
+            server.abort();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            format!("{text}exit {}", output.status.code().unwrap())
+        })
     }
 
     async fn change(&mut self, line: &str, parts: &[&str]) {

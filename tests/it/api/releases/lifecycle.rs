@@ -302,10 +302,30 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
     }
 }
 
+const ADMIN: &str = "  admin: {image: 'admin:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
+
+#[tokio::test]
+async fn rollback_of_one_service_reaches_its_version_and_names_the_failure_of_the_migration() {
+    for (other, code) in [(ADMIN, 1), ("", 1), ("", 0)] {
+        let mut shop = Shop::at(Level::LATEST);
+        shop.add_services(other);
+        shop.release(1, "").await;
+        shop.release(2, "").await;
+        shop.begin(3).await;
+        (0..10).for_each(|_| shop.step());
+        let migration = shop.live("migrate").remove(0);
+        shop.cluster.report_state(&migration.id, TaskState::Running);
+
+        let simulate = |shop: &mut Shop| assert_eq!(shop.run_with(&[("web:3", code)]), [1]);
+        let text = shop.follow("rollback shop/web --to 1", simulate).await;
+        assert!(text.ends_with("exit 0"), "{text}");
+        assert_eq!(text.contains("the last run of /shop/migrate failed"), code == 1, "{text}");
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+    }
+}
+
 #[tokio::test]
 async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_failure() {
-    const ADMIN: &str = "  admin: {image: 'admin:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
-    // With another service that goes back, the deployment is not rolled back automatically.
     for other in [ADMIN, ""] {
         let mut shop = Shop::at(Level::LATEST);
         shop.add_services(other);
