@@ -14,6 +14,7 @@ use crate::output::table::{Column, Width, age, column, count_of, format_table, j
 use crate::output::{now, print};
 use crate::{ExitError, OutputFormat};
 use platformd_core::api_types::apps::AppStatus;
+use platformd_core::api_types::status::ProblemCode;
 use platformd_core::domain::Timestamp;
 
 /// Maximum number of a project's apps whose host names are listed.
@@ -87,13 +88,15 @@ pub(crate) async fn ps(
     let id = match groups::resolve(master, app).await? {
         Named::App(id) => id,
         Named::Group(group) if format == OutputFormat::Json => return group.print_json(master).await,
-        Named::Group(group) => return print(&format_group(master, &group, format).await),
+        Named::Group(group) => {
+            return print(&(format_group(master, &group, format).await + &outdated_footer(group.apps())));
+        }
     };
     if format == OutputFormat::Json {
         return Json::of(&apps::get::<OneApp<OnlyTasks>>(master, &id, "").await?.app).print();
     }
-    let table =
-        format_instances(&apps::find_with_summary(master, &id).await?, now(), format, &Screen::stdout());
+    let found = apps::find_with_summary(master, &id).await?;
+    let table = format_instances(&found, now(), format, &Screen::stdout()) + &outdated_footer([&found]);
     print(&(table + &crate::hosts::host_footer(master, Some(&id)).await))
 }
 
@@ -119,11 +122,24 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
     let table = if apps.is_empty() {
         "No apps. Create one with 'platformd run' or 'platformd deploy FILE'.\n".to_owned()
     } else {
-        format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout())
+        format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout()) + &outdated_footer(&apps)
     };
     let table = table + &super::frameworks::footer(master, format).await;
     let table = table + &crate::hosts::host_footer(master, None).await;
     print(&(table + &brake::get(master).await.as_ref().map(brake::footer).unwrap_or_default()))
+}
+
+/// Names the apps whose row shows a definition that they do not run.
+fn outdated_footer<'a>(apps: impl IntoIterator<Item = &'a AppWithSummary>) -> String {
+    let cancelled = apps.into_iter().filter(|it| it.summary.problem == Some(ProblemCode::UpgradeCancelled));
+    let describe = |it: &AppWithSummary| {
+        let id = &it.app.id;
+        format!(
+            "{id} has instances of an earlier definition, since its upgrade was cancelled; 'platformd explain {id}' says what \
+             to do\n"
+        )
+    };
+    cancelled.map(describe).collect()
 }
 
 /// Formats the tasks of an app, then what a table cannot show: pending instances and the last failure.

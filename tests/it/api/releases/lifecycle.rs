@@ -402,6 +402,10 @@ async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
             shop.expect(command, &["cancelled", "'platformd rollback /shop/b'"]).await;
         }
         shop.expect("status shop", &["b: 1 desired; its upgrade was cancelled"]).await;
+        let remark = "/shop/b has instances of an earlier definition";
+        for command in ["ps", "ps shop", "ps shop/b"] {
+            shop.expect(command, &[remark]).await;
+        }
         shop.expect(&format!("{remedy} -d"), &["exit 0"]).await;
         if image == "b:2" {
             shop.expect("wait shop/b --timeout 1s", &["the deployment continues"]).await;
@@ -409,6 +413,7 @@ async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
         shop.settle(None);
         assert!(!shop.cluster.state.is_outdated(&shop.live("b")[0]), "{remedy}");
         assert_eq!(shop.spec("b").image(), Some(image));
+        assert!(!shop.expect("ps", &[]).await.contains(remark));
     }
 }
 
