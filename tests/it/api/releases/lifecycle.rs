@@ -443,4 +443,8 @@ async fn instance_on_an_unreachable_agent_is_not_called_healthy() {
     shop.cluster.mark_unreachable("a1");
     assert_eq!(shop.expect("ps shop", &[]).await.matches("0/1").count(), 2);
     assert!(!shop.expect("ps shop/db", &["unreachable"]).await.contains("healthy"));
+    // As in Marathon, so that load balancers keep it.
+    let task = shop.api().get("/v2/apps/shop/db").await.json()["app"]["tasks"][0].take();
+    assert_eq!(task["state"], "TASK_UNREACHABLE");
+    assert_eq!(task["healthCheckResults"][0]["alive"], true);
 }
