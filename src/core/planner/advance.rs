@@ -242,6 +242,10 @@ pub(super) fn create(
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
     let Some(version) = state.apps.get(app).map(|row| row.version) else { return Vec::new() };
+    // Also after a cancelled deployment.
+    if state.is_stopping_earlier_run(app) {
+        return Vec::new();
+    }
     // A new instance would start empty in place of one whose data cannot be used yet.
     let count = count.saturating_sub(self::count(&state.stopped_with_volumes(app)));
     let ids: Vec<InstanceId> = (0..count.min(CREATED_PER_PASS_MAX)).map(|_| new_id(app)).collect();

@@ -216,12 +216,11 @@ impl StepPlanner<'_> {
         if state.level() < Level::V0_4 {
             return false;
         }
-        let app_instances = AppInstances::of(state, app);
-        let is_earlier_run =
-            |row: &&&InstanceRow| state.is_outdated(row) && (row.is_live() || row.is_pending());
-        let runs = app_instances.counted.iter().filter(is_earlier_run);
+        let runs = state
+            .app_instances(app)
+            .filter(|row| row.is_counted() && state.is_outdated(row) && (row.is_live() || row.is_pending()));
         let runs: Vec<InstanceId> = runs.map(|row| row.id.clone()).collect();
-        let is_waiting = !runs.is_empty() || app_instances.stopping.iter().any(|row| is_earlier_run(&row));
+        let is_waiting = !runs.is_empty() || state.is_stopping_earlier_run(app);
         let to_stop = self.ready_to_stop(runs);
         self.decommission(app, to_stop, None, REPLACED);
         is_waiting

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow, InstanceRow};
-use crate::domain::{AppData, AppId, AppVersion, Completion, RunSpec, TaskState, Timestamp};
+use crate::domain::{AppData, AppId, AppVersion, Completion, Goal, Level, RunSpec, TaskState, Timestamp};
 
 /// Work that takes longer is reported.
 const LONG_WORK: Duration = Duration::from_secs(60);
@@ -37,6 +37,27 @@ impl ClusterState {
     pub fn has_running_migration(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)
             && self.app_instances(app).any(|row| row.is_live() && !self.is_outdated(row))
+    }
+
+    /// Whether the app is a migration, and a reachable task of an earlier configuration is on its way out.
+    pub fn is_stopping_earlier_run(&self, app: &AppId) -> bool {
+        let is_stopping = |row: &InstanceRow| {
+            let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
+            row.goal != Goal::Running && row.is_live() && is_reachable && self.is_outdated(row)
+        };
+        self.level() >= Level::V0_4
+            && self.current(app).is_some_and(AppVersion::is_migration)
+            && self.app_instances(app).any(is_stopping)
+    }
+
+    /// Whether the app is a migration whose deployment has ended before its current configuration got an instance.
+    pub fn is_migration_skipped(&self, app: &AppId) -> bool {
+        let mut counted = self.app_instances(app).filter(|row| row.is_counted()).peekable();
+        self.current(app).is_some_and(AppVersion::is_migration)
+            && self.app_deployments(app).next().is_none()
+            && !self.has_failed_last_run(app)
+            && counted.peek().is_some()
+            && counted.all(|row| row.is_finished && self.is_outdated(row))
     }
 
     /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.
