@@ -22,7 +22,7 @@ use crate::output::print;
 use crate::output::screen::confirm;
 use crate::output::table::{count_of, join};
 use crate::{ExitError, FollowFlags, exit_code};
-use platformd_core::api_types::deployments::{Deployment, DeploymentList};
+use platformd_core::api_types::deployments::{Deployment, DeploymentList, DeploymentStatus};
 use platformd_core::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
@@ -337,7 +337,7 @@ async fn wait_for_pending_keys(
     Ok(rest)
 }
 
-/// Waits for the latest deployment of an app, apart from rollbacks. If it has ended, reports its outcome. A deployment
+/// Waits for the latest deployment of an app, apart from automatic rollbacks. If it has ended, reports its outcome. A deployment
 /// that a changed key is about to start counts as the latest.
 pub(crate) async fn wait(
     master: &MasterClient,
@@ -356,11 +356,10 @@ pub(crate) async fn wait(
     let is_wanted = |it: &&Deployment| !it.is_rollback() && is_affected(it);
     let all = running.deployments.iter().chain(&ended.deployments).filter(is_wanted);
     let latest = all.max_by_key(|it| it.plan.as_ref().map(|plan| &plan.started_at));
-    let change = Change::new(
-        id,
-        latest.map(|it| it.id.clone()).unwrap_or_default(),
-        app.version,
-        ChangeKind::Definition,
-    );
+    // A rollback that a user has started replaces the deployment that it has cancelled.
+    let has_failed = latest.is_some_and(|it| it.status == DeploymentStatus::Failed);
+    let followed = app.running_deployment().filter(|_| !has_failed).or(latest.map(|it| it.id.as_str()));
+    let change =
+        Change::new(id, followed.unwrap_or_default().to_owned(), app.version, ChangeKind::Definition);
     follow_earlier(master, change, &FollowFlags { detach: follow_flags.detach, timeout }).await
 }

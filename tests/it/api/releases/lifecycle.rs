@@ -337,7 +337,10 @@ async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_
         shop.expect("rollback shop/web -d", &["the rollback waits for it", "exit 0"]).await;
         (0..10).for_each(|_| shop.step());
         shop.expect("deploy . -d", &["is being changed by deployment"]).await;
-        shop.expect("wait shop/migrate --timeout 1s", &["not done after 1 s", "exit 6"]).await;
+        for service in ["migrate", "web"] {
+            shop.expect(&format!("wait shop/{service} --timeout 1s"), &["not done after 1 s", "exit 6"])
+                .await;
+        }
 
         assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
         assert_eq!(shop.spec("web").image(), Some("web:1"));
