@@ -129,6 +129,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
             fails_on_one_agent: false,
             has_attempts_left: false,
             must_end: false,
+            is_skipped: false,
             shortest_run: app.tasks.iter().map(|task| age(&task.started_at)).min().unwrap_or(Duration::MAX),
             min_run: if has_checks { Duration::ZERO } else { min_ready },
             version: app.version,

@@ -54,6 +54,8 @@ pub struct AppFacts {
     pub has_attempts_left: bool,
     /// Whether it is a migration. One can be running without a deployment that waits for it.
     pub must_end: bool,
+    /// Whether it is a migration that has not begun, and that no deployment will start.
+    pub is_skipped: bool,
     /// How long the youngest task has been running.
     pub shortest_run: Duration,
     /// How long it must run, unless `instances` takes that into account.
@@ -113,6 +115,7 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
                 () if !is_running && !app.is_deploying && has_only_outdated_left(instances) => {
                     Outcome::Cancelled
                 }
+                () if app.is_skipped => Outcome::Cancelled,
                 () if is_stable => Outcome::Succeeded,
                 () => Outcome::Running,
             }

@@ -112,7 +112,7 @@ fn health<'a>(
         () if deploying_since.is_some() => AppStatus::Deploying,
         () if desired == 0 && running == 0 => AppStatus::Stopped,
         () if instances.has_failed_check => AppStatus::Unhealthy,
-        () if running < desired => AppStatus::Pending,
+        () if running < desired || state.is_migration_skipped(&row.id) => AppStatus::Pending,
         () if desired > 0 && finished >= desired => AppStatus::Finished,
         () => AppStatus::Running,
     };

@@ -123,6 +123,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         earlier_step(state, app),
         state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
         failed_run(state, app),
+        skipped_run(state, app),
         relocating_instances(live),
         outdated(state, app, live),
         failing_checks(state, live).map(|checks| checks.message),
@@ -142,6 +143,15 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
         format!(
             "This version has finished, but a later run failed or was aborted. Check the data that it may have changed. \
              Then deploy a corrected version, or run this one again with 'platformd restart {app}'."
+        )
+    })
+}
+
+fn skipped_run(state: &ClusterState, app: &AppId) -> Option<String> {
+    state.is_migration_skipped(app).then(|| {
+        format!(
+            "This version has not run, since the deployment was cancelled. Repeat the change to run it, or undo it with \
+             'platformd rollback {app}'."
         )
     })
 }
