@@ -93,6 +93,19 @@ pub fn change_app(
     }
 }
 
+/// The change that gives an app a new version with its current definition. Like scaling, it replaces no instance by itself.
+pub fn renew_app(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<AppChange> {
+    let expected = state.apps.get(app)?.version;
+    let content = Box::new(AppVersion { last_scaling: version, ..state.current(app)?.clone() });
+    Some(AppChange {
+        app: app.clone(),
+        expected: Some(expected),
+        content: Some(content),
+        same_as: None,
+        images: None,
+    })
+}
+
 /// The configuration version (`last_config_change`) whose instances are kept when `spec` is restored. This is
 /// `restored`, unless an earlier rollback has already moved those instances to its own configuration version.
 fn config_to_keep(state: &ClusterState, app: &AppId, spec: &RunSpec, restored: SpecVersion) -> SpecVersion {

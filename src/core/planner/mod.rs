@@ -47,7 +47,7 @@ pub mod volume_moves;
 pub use advance::advance;
 pub use autoscale::{AutoscaleMemory, autoscale};
 pub use brake::{MissingAgents, plan_brake};
-pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
+pub use change_app::{SpecSource, change_app, next_version, renew_app, replaces_instances};
 pub use config_keys::{changed_keys, resolve_keys, take_current_values, update_keys};
 pub use dependency_order::CyclicDependencies;
 pub use edit::{Definitions, Edit};

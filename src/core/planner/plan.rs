@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::dependency_order::{CyclicDependencies, layers};
 use crate::domain::group::enclosing_groups;
-use crate::domain::{
-    Action, ActionKind, AppId, Goal, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step,
-};
+use crate::domain::{Action, ActionKind, AppId, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step};
 use crate::state::{ClusterState, GroupChanges};
 
 /// The new definition of an app and whether to replace its instances even if it did not change, or `None` to remove the
@@ -106,8 +104,7 @@ fn action(app: &AppId, kind: ActionKind) -> Action {
 /// Whether this deployment must also replace outdated instances that a cancelled deployment has left. It does so even
 /// if it only scales the app. With an unchanged definition, it does so only if the app has no other deployment.
 fn should_finish_replacement(state: &ClusterState, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
-    state.app_instances(app).any(|row| row.goal == Goal::Running && !row.expunged && state.is_outdated(row))
-        && (new != old || state.app_deployments(app).next().is_none())
+    state.has_outdated_instances(app) && (new != old || state.app_deployments(app).next().is_none())
 }
 
 fn kind_of(old: &RunSpec, new: &RunSpec, restart: bool) -> Option<ActionKind> {

@@ -1,7 +1,7 @@
 //! What each kind of [`Owner`] wants of its instances: which definition, how many, and when.
 
 use super::{ClusterState, InstanceRow, LaunchDelay};
-use crate::domain::{AppId, AppVersion, Owner, SpecVersion};
+use crate::domain::{AppId, AppVersion, Goal, Owner, SpecVersion};
 
 impl InstanceRow {
     pub fn owner(&self) -> Owner<'_> {
@@ -67,5 +67,10 @@ impl ClusterState {
             // It keeps the definition with which it was created.
             Owner::Run(_) | Owner::Framework(_) => false,
         }
+    }
+
+    /// Whether the app has outdated instances that stay until a deployment replaces them.
+    pub fn has_outdated_instances(&self, app: &AppId) -> bool {
+        self.app_instances(app).any(|row| row.goal == Goal::Running && !row.expunged && self.is_outdated(row))
     }
 }

@@ -247,6 +247,14 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     );
+    super::cancelled_upgrades::resume(
+        access,
+        state,
+        &edits.apps,
+        version,
+        &mut targets,
+        &mut planned.changes,
+    )?;
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;

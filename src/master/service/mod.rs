@@ -7,6 +7,7 @@ mod authorization;
 mod autoscaling;
 mod brake;
 mod caller;
+mod cancelled_upgrades;
 mod certificates;
 mod change_queue;
 mod datacenters;

@@ -1,5 +1,6 @@
 //! Releases of a Compose project, through the command line, on a cluster whose agents are simulated.
 
+mod cancelled;
 mod lifecycle;
 mod mounts;
 mod resources;

@@ -23,11 +23,11 @@ impl Shop {
         self.expect("deploy . -d", &["exit 0"]).await
     }
 
-    fn live(&self, service: &str) -> Vec<InstanceRow> {
+    pub(super) fn live(&self, service: &str) -> Vec<InstanceRow> {
         self.cluster.state.app_instances(&id(service)).filter(|row| row.is_live()).cloned().collect()
     }
 
-    fn end(&mut self, row: &InstanceRow, state: TaskState, code: i32) {
+    pub(super) fn end(&mut self, row: &InstanceRow, state: TaskState, code: i32) {
         let task = row.task.clone().unwrap();
         let exit = Some(Exit { code: Some(code), ..Exit::default() });
         let status = TaskStatus { exit, ..TaskStatus::new(state, self.cluster.state.now, "it exited") };
@@ -36,7 +36,7 @@ impl Shop {
     }
 
     /// Lets two minutes pass, in which the tasks of each image exit with its code. Returns how many did.
-    fn run_with(&mut self, exits: &[(&str, i32)]) -> Vec<usize> {
+    pub(super) fn run_with(&mut self, exits: &[(&str, i32)]) -> Vec<usize> {
         let mut counts = vec![0; exits.len()];
         for _ in 0..60 {
             self.step();
@@ -57,7 +57,7 @@ impl Shop {
         counts
     }
 
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         self.cluster.advance_time(Duration::from_secs(2));
         self.cluster.plan();
         self.cluster.place();
@@ -257,7 +257,7 @@ async fn advises_no_rollback_for_a_failing_command() {
     assert!(!progress.to_string().contains("service_down"), "{progress}");
 }
 
-async fn migrating_shop(new_services: &str) -> Shop {
+pub(super) async fn migrating_shop(new_services: &str) -> Shop {
     let mut shop = Shop::released().await;
     shop.add_services(new_services);
     shop.begin(2).await;

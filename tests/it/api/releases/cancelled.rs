@@ -1,0 +1,115 @@
+//! What follows a release whose deployment was cancelled.
+
+use super::lifecycle::migrating_shop;
+use super::*;
+
+const REFUSAL: &str = "its migration /shop/migrate has not succeeded";
+
+impl Shop {
+    async fn cancel(&mut self) {
+        let api = self.api();
+        let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
+        api.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
+        self.cluster.state = (*api.state()).clone();
+    }
+}
+
+#[tokio::test]
+async fn finishing_a_release_waits_for_its_running_migration() {
+    for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
+        for (code, image) in [(0, "web:2"), (1, "web:1")] {
+            let mut shop = migrating_shop("").await;
+            shop.cancel().await;
+            let (web, migration) = (shop.live("web"), shop.live("migrate"));
+            shop.expect(&format!("{command} -d"), &["exit 0"]).await;
+            (0..10).for_each(|_| shop.step());
+            assert_eq!((shop.live("web"), shop.live("migrate")), (web, migration.clone()), "{command}");
+
+            shop.end(&migration[0], if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
+            shop.settle(None);
+            assert_eq!(shop.spec("web").image(), Some(image), "{command}");
+            assert!(!shop.cluster.state.has_outdated_instances(&id("web")), "{command}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn forced_restart_during_a_release_waits_for_its_running_migration() {
+    let mut shop = migrating_shop("").await;
+    let (web, migration) = (shop.live("web"), shop.live("migrate"));
+    shop.expect("restart shop/web --force -d", &["exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert_eq!((shop.live("web"), shop.live("migrate")), (web, migration));
+}
+
+#[tokio::test]
+async fn starts_no_new_version_after_the_migration_has_failed() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    let web = shop.live("web").remove(0).task.unwrap().id;
+    shop.run_with(&[("web:2", 1)]);
+    shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
+
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
+    assert_eq!(shop.spec("web").image(), Some("web:1"));
+    assert_eq!(shop.live("web").remove(0).task.unwrap().id, web);
+}
+
+#[tokio::test]
+async fn deployment_of_the_migration_alone_locks_the_rest_of_the_release() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    shop.expect("restart shop/migrate -d", &["exit 0"]).await;
+    for command in ["deploy . -d", "restart shop/web -d"] {
+        shop.expect(command, &["is being changed by deployment", "exit 1"]).await;
+    }
+}
+
+#[tokio::test]
+async fn rollback_of_the_service_needs_no_migration() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    shop.run_with(&[("web:2", 1)]);
+    shop.change("rollback shop/web", &[]).await;
+    shop.expect("restart shop/web -d", &["exit 0"]).await;
+    shop.cancel().await;
+    shop.change("scale shop/web 2", &[]).await;
+    assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 2));
+}
+
+#[tokio::test]
+async fn finished_release_is_the_one_that_a_rollback_restores() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    shop.expect("deploy . --dry-run --exit-code", &["/shop/web: would get new instances", "exit 8"]).await;
+    shop.change("deploy .", &["Release 3"]).await;
+    shop.expect("deploy . --dry-run --exit-code", &["exit 0"]).await;
+    assert_eq!(shop.results().await, ["3 current", "2 cancelled", "1 superseded"]);
+
+    shop.begin(3).await;
+    shop.settle(Some("web"));
+    assert_eq!(shop.spec("web").image(), Some("web:2"));
+    shop.release(4, "").await;
+    shop.change("rollback shop/web", &[]).await;
+    assert_eq!(shop.spec("web").image(), Some("web:2"));
+}
+
+#[tokio::test]
+async fn migration_that_has_not_begun_is_reported_and_runs_with_the_next_deploy() {
+    let mut shop = Shop::released().await;
+    shop.edit(2, "DB=2");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    shop.expect("scale shop/web 2 -d", &["is being changed by deployment", "exit 1"]).await;
+    shop.cancel().await;
+    shop.expect("wait shop/migrate --timeout 1s", &["the deployment was cancelled", "exit 6"]).await;
+    shop.expect("explain shop/migrate", &["This version has not run"]).await;
+    let summary = shop.api().get("/v1/apps?app=/shop/migrate").await.json()["apps"][0].take();
+    assert_eq!((&summary["status"], &summary["problem"]), (&json!("pending"), &json!("upgrade_cancelled")));
+    shop.expect("scale shop/web 2 -d", &[REFUSAL, "exit 1"]).await;
+
+    let earlier_run = shop.started("migrate");
+    shop.change("deploy .", &[]).await;
+    assert_ne!(shop.started("migrate"), earlier_run);
+    shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+}
