@@ -50,6 +50,22 @@ pub(super) fn resume(
     Ok(())
 }
 
+/// The apps in the group of an unfinished migration whose cancelled upgrade needs it.
+pub(super) fn waiting_for<'a>(
+    state: &'a ClusterState,
+    migration: &'a AppId,
+) -> impl Iterator<Item = &'a AppId> {
+    let is_cancelled =
+        |app: &&AppId| state.has_outdated_instances(app) && state.app_deployments(app).next().is_none();
+    state.apps_in_group(migration.parent()).filter(is_cancelled).filter(move |app| {
+        let spec =
+            state.current(app).map(|current| &current.spec).filter(|spec| !has_worked(state, app, spec));
+        spec.is_some_and(|spec| {
+            unfinished_migrations(state, &spec.dependencies).iter().any(|it| it.app == *migration)
+        })
+    })
+}
+
 /// An earlier version does not need the migration.
 fn goes_back(edit: &Edit) -> bool {
     matches!(
@@ -84,7 +100,9 @@ fn unfinished_migrations<'a>(
     let is_unfinished = |it: &&AppVersion| {
         let rows = state.app_instances(&it.app);
         let finished = rows.filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row));
-        it.is_migration() && finished.count() < it.spec.instances as usize
+        // After a failure, it may be back at an earlier version that had finished.
+        it.is_migration()
+            && (finished.count() < it.spec.instances as usize || state.has_failed_last_run(&it.app))
     };
     needed.into_iter().filter_map(|app| state.current(app)).filter(is_unfinished).collect()
 }

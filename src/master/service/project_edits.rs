@@ -1,5 +1,7 @@
 //! Stops, starts, rolls back and deletes a project or a group, each in one deployment.
 
+use std::collections::BTreeSet;
+
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::{Edits, GroupEdit};
@@ -7,7 +9,7 @@ use super::project_info::{is_stopped, jobs_of, made_secrets, spec_before_stop};
 use super::releases::ReleaseRequest;
 use super::{
     Caller, ClusterService, Edit, Preview, SecretUser, ServiceError, StartedDeployment, WriteOptions,
-    authorization, secret_users,
+    authorization, cancelled_upgrades, secret_users,
 };
 use platformd_core::api_types::projects::RollbackRequest;
 use platformd_core::domain::group::is_in_group;
@@ -149,9 +151,11 @@ fn roll_back_app(
     let (mut edits, mut notes) = (vec![(app.clone(), edit)], Vec::new());
     // This ends the app's deployment, which is all that keeps new versions away from data that is not converted.
     let waiting = state.app_deployments(app).flat_map(|row| migrations_and_dependents(state, row));
+    // Once a migration is back at a version that has finished, nothing says that these still need it.
+    let waiting: BTreeSet<&AppId> = waiting.chain(cancelled_upgrades::waiting_for(state, app)).collect();
     let may_change =
         |other: &&AppId| *other != app && authorization::app(&caller.access, state, other).is_ok();
-    for other in waiting.filter(may_change) {
+    for other in waiting.into_iter().filter(may_change) {
         if let Some((edit, effect)) = hold_back(state, other) {
             edits.push((other.clone(), edit));
             notes.push((other.clone(), format!("{other} {effect}")));

@@ -14,6 +14,14 @@ impl Shop {
     }
 }
 
+/// Its second release is still upgrading the database.
+async fn shop_before_migration() -> Shop {
+    let mut shop = Shop::released().await;
+    shop.edit(2, "DB=2");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    shop
+}
+
 #[tokio::test]
 async fn finishing_a_release_waits_for_its_running_migration() {
     for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
@@ -57,6 +65,33 @@ async fn starts_no_new_version_after_the_migration_has_failed() {
 }
 
 #[tokio::test]
+async fn starts_no_new_version_after_the_migration_alone_was_rolled_back_automatically() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    shop.run_with(&[("web:2", 1)]);
+    shop.expect("restart shop/migrate -d", &["exit 0"]).await;
+    shop.run_with(&[("web:2", 1)]);
+    assert_eq!(shop.spec("migrate").image(), Some("web:1"));
+    shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("deploy .", &[]).await;
+    assert_eq!(["migrate", "web"].map(|it| shop.spec(it).image() == Some("web:2")), [true; 2]);
+    assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
+async fn rollback_of_the_migration_takes_back_the_services_that_need_it() {
+    for has_begun in [true, false] {
+        let mut shop = if has_begun { migrating_shop("").await } else { shop_before_migration().await };
+        shop.cancel().await;
+        assert_eq!(shop.run_with(&[("web:2", 1)]), [usize::from(has_begun)]);
+        let runs = shop.started("migrate");
+        shop.change("rollback shop/migrate", &["/shop/web is rolled back, too"]).await;
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        assert!(shop.started("migrate").iter().all(|run| runs.contains(run)), "the old version ran again");
+    }
+}
+
+#[tokio::test]
 async fn deployment_of_the_migration_alone_locks_the_rest_of_the_release() {
     let mut shop = migrating_shop("").await;
     shop.cancel().await;
@@ -97,9 +132,7 @@ async fn finished_release_is_the_one_that_a_rollback_restores() {
 
 #[tokio::test]
 async fn migration_that_has_not_begun_is_reported_and_runs_with_the_next_deploy() {
-    let mut shop = Shop::released().await;
-    shop.edit(2, "DB=2");
-    shop.expect("deploy . -d", &["exit 0"]).await;
+    let mut shop = shop_before_migration().await;
     shop.expect("scale shop/web 2 -d", &["is being changed by deployment", "exit 1"]).await;
     shop.cancel().await;
     shop.expect("wait shop/migrate --timeout 1s", &["the deployment was cancelled", "exit 6"]).await;
