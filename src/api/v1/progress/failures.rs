@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use platformd_core::api_types::progress::{Note, NoteCode};
-use platformd_core::domain::{AppId, TaskState, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, TaskState, Timestamp};
 use platformd_core::state::{ClusterState, TaskRow};
 
 /// Checks fail for some seconds at most starts.
@@ -59,7 +59,7 @@ pub(super) fn is_ahead_of_step(state: &ClusterState, app: &AppId) -> bool {
 
 /// Why an instance stays stopped. `None` until the rest of the deployment is done.
 pub(super) fn final_exit(state: &ClusterState, app: &AppId, deployment: &str) -> Option<String> {
-    let is_done = state.deployments.values().all(|row| row.id.as_str() != deployment);
+    let is_done = !state.deployments.contains(&DeploymentId::new(deployment));
     let spec = &state.current(app).filter(|_| is_done)?.spec;
     if spec.instances > 0 && state.has_failed_last_run(app) && !state.is_finished_before_failed_run(app) {
         let reason = "its last run failed or was aborted; it runs again at the next deploy";
