@@ -8,7 +8,7 @@ use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{Recorder, is_repeated, project_volumes, releases, secrets};
 use crate::domain::{
-    ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
+    ActionKind, AppData, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
@@ -121,6 +121,19 @@ fn continue_as(
     }
 }
 
+/// An app whose upgrade is done may have converted its data, so no later failure may take it back to the version before.
+fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
+    let done = cancelled.plan.steps.iter().take(cancelled.steps_done as usize);
+    for app in done.flat_map(Step::upgraded_apps) {
+        let is_writer = state
+            .current(app)
+            .is_some_and(|it| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written));
+        if is_writer && let Some(row) = state.apps.get_mut(app) {
+            row.last_good = Some(row.version);
+        }
+    }
+}
+
 /// Ends a deployment if it is running. `replaced_by` is the deployment that takes its place, if any.
 fn end(
     state: &mut ClusterState,
@@ -130,6 +143,9 @@ fn end(
     record: &mut Recorder,
 ) {
     let Some(row) = state.deployments.remove(id) else { return };
+    if outcome == DeploymentOutcome::Cancelled && state.level() >= Level::V0_4 {
+        keep_upgraded_writers(state, &row);
+    }
     let is_upgraded_next =
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
     for app in row.plan.upgraded_apps() {

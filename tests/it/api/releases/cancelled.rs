@@ -146,3 +146,26 @@ async fn migration_that_has_not_begun_is_reported_and_runs_with_the_next_deploy(
     assert_ne!(shop.started("migrate"), earlier_run);
     shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
 }
+
+#[tokio::test]
+async fn failed_upgrade_of_a_database_returns_to_the_version_that_the_cancelled_release_left() {
+    for command in ["deploy .", "rollback shop"] {
+        let mut shop = shop_before_migration().await;
+        for _ in 0..20 {
+            if shop.live("migrate").is_empty() {
+                shop.cluster.apply_agent_updates();
+                shop.step();
+            }
+        }
+        if command == "deploy ." {
+            shop.cancel().await;
+        }
+        shop.change(command, &[]).await;
+        assert_eq!(shop.spec("db").image(), Some("db:2"), "{command}");
+
+        shop.edit(2, "DB=3");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.settle(Some("db"));
+        assert_eq!(shop.spec("db").image(), Some("db:2"), "{command}");
+    }
+}
