@@ -286,6 +286,10 @@ impl StepPlanner<'_> {
         let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
         let to_stop = self.ready_to_stop(to_stop);
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
+        // A finished run counts as serving, so its removal would be refused until its successor has finished.
+        if app_version.is_migration() && counts.new_ready < bounds.min_healthy {
+            obsolete.retain(|row| !row.is_finished);
+        }
         let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
         self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
         self.decommission(app, to_stop, Some(bounds.min_healthy), REPLACED);
