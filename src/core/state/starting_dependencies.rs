@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow};
 use crate::domain::group::enclosing_groups;
-use crate::domain::{AppId, AppVersion, ROOT_GROUP, Timestamp};
+use crate::domain::{AppId, AppVersion, ROOT_GROUP, RunSpec, Timestamp};
 
 /// After this long the app runs anyway, so that a check which never passes cannot block every release.
 const START_TIME_MAX: Duration = Duration::from_secs(300);
@@ -40,6 +40,20 @@ impl ClusterState {
             Some((app, starting_since(self, app, now)?.min(deployment.started_at).plus(limit)))
         });
         waits.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
+    }
+
+    /// The apps that `spec` or the groups of `app` depend on, each after the id of the app or group that names it.
+    pub fn direct_dependencies<'a>(
+        &'a self,
+        app: &'a AppId,
+        spec: &'a RunSpec,
+    ) -> impl Iterator<Item = (&'a String, &'a AppId)> {
+        let groups = enclosing_groups(app.as_str()).chain([ROOT_GROUP]).filter_map(|id| self.groups.get(id));
+        let ids = spec.dependencies.iter().chain(groups.flat_map(|group| &group.dependencies));
+        ids.flat_map(|id| {
+            let apps = self.apps.key(id.as_str()).into_iter().chain(self.apps_in_group(id));
+            apps.map(move |other| (id, other))
+        })
     }
 
     /// A sentence without its subject.
@@ -78,15 +92,12 @@ fn wait_limits<'a>(state: &'a ClusterState, dependent: &'a AppId) -> BTreeMap<&'
     let mut next = vec![(dependent, START_TIME_MAX)];
     while let Some((app, limit_so_far)) = next.pop() {
         let Some(AppVersion { spec, .. }) = state.current(app) else { continue };
-        let groups = enclosing_groups(app.as_str()).chain([ROOT_GROUP]).filter_map(|id| state.groups.get(id));
-        for id in spec.dependencies.iter().chain(groups.flat_map(|group| &group.dependencies)) {
+        for (id, other) in state.direct_dependencies(app, spec) {
             let timeout = spec.lifecycle.dependency_timeouts.get(id);
             let limit = timeout.map_or(limit_so_far, |timeout| limit_so_far.min(*timeout));
-            for other in state.apps.key(id.as_str()).into_iter().chain(state.apps_in_group(id)) {
-                if limit > limits.get(other).copied().unwrap_or_default() {
-                    limits.insert(other, limit);
-                    next.push((other, limit));
-                }
+            if limit > limits.get(other).copied().unwrap_or_default() {
+                limits.insert(other, limit);
+                next.push((other, limit));
             }
         }
     }

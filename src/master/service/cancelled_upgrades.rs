@@ -25,21 +25,17 @@ pub(super) fn resume(
     }
     let deployment_of = |app: &AppId| Some(state.app_deployments(app).next()?.id.clone());
     for (app, _) in edits.iter().filter(|(app, edit)| !goes_back(edit) && state.has_outdated_instances(app)) {
+        let is_changed = changes.iter().any(|change| change.app == *app);
+        // A repeated request follows the deployment that is running.
+        if !is_changed && deployment_of(app).is_some() {
+            continue;
+        }
         let target = targets.iter().find(|(other, _)| other == app).and_then(|(_, target)| target.as_ref());
         let Some((spec, _)) = target.filter(|(spec, _)| spec.instances > 0) else { continue };
-        let migrations = if has_worked(state, app, spec) {
-            Vec::new()
-        } else {
-            unfinished_migrations(state, &spec.dependencies)
-        };
-        if changes.iter().all(|change| change.app != *app) {
-            // A repeated request follows the deployment that is running.
-            if deployment_of(app).is_some() {
-                continue;
-            }
+        if !is_changed {
             changes.extend(renew_app(state, app, version));
         }
-        for migration in migrations {
+        for migration in missing_migrations(state, app, spec) {
             // If the app's running deployment does without the migration, so does the one that replaces it.
             let is_needed = deployment_of(app).is_none_or(|id| deployment_of(&migration.app) == Some(id));
             if is_needed && authorization::app(access, state, &migration.app).is_ok() {
@@ -58,11 +54,8 @@ pub(super) fn waiting_for<'a>(
     let is_cancelled =
         |app: &&AppId| state.has_outdated_instances(app) && state.app_deployments(app).next().is_none();
     state.apps_in_group(migration.parent()).filter(is_cancelled).filter(move |app| {
-        let spec =
-            state.current(app).map(|current| &current.spec).filter(|spec| !has_worked(state, app, spec));
-        spec.is_some_and(|spec| {
-            unfinished_migrations(state, &spec.dependencies).iter().any(|it| it.app == *migration)
-        })
+        let missing = state.current(app).map(|current| missing_migrations(state, app, &current.spec));
+        missing.is_some_and(|missing| missing.iter().any(|it| it.app == *migration))
     })
 }
 
@@ -83,28 +76,35 @@ fn has_worked(state: &ClusterState, app: &AppId, spec: &RunSpec) -> bool {
     good.is_some_and(|good| spec.diff(&good.spec) != SpecChange::Replace)
 }
 
-/// Among `dependencies`, their dependencies, and so on.
-fn unfinished_migrations<'a>(
-    state: &'a ClusterState,
-    dependencies: &BTreeSet<String>,
-) -> Vec<&'a AppVersion> {
+/// The migrations that `spec` needs, also through other apps, and that have not succeeded.
+fn missing_migrations<'a>(state: &'a ClusterState, app: &AppId, spec: &RunSpec) -> Vec<&'a AppVersion> {
+    if has_worked(state, app, spec) {
+        return Vec::new();
+    }
     let mut needed: BTreeSet<&AppId> = BTreeSet::new();
-    let mut names: Vec<&String> = dependencies.iter().collect();
-    while let Some(name) = names.pop() {
-        for app in state.apps.key(name.as_str()).into_iter().chain(state.apps_in_group(name)) {
-            if needed.insert(app) {
-                names.extend(state.current(app).into_iter().flat_map(|it| &it.spec.dependencies));
+    let mut next = vec![(app, spec)];
+    while let Some((dependent, spec)) = next.pop() {
+        for (_, other) in state.direct_dependencies(dependent, spec) {
+            if needed.insert(other) {
+                next.extend(state.current(other).map(|current| (other, &current.spec)));
             }
         }
     }
-    let is_unfinished = |it: &&AppVersion| {
-        let rows = state.app_instances(&it.app);
-        let finished = rows.filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row));
-        // After a failure, it may be back at an earlier version that had finished.
+    let is_missing = |it: &&AppVersion| {
+        let is_unfinished = it.spec.instances > 0 && !state.has_app_finished(&it.app);
         it.is_migration()
-            && (finished.count() < it.spec.instances as usize || state.has_failed_last_run(&it.app))
+            && (is_unfinished || state.has_failed_last_run(&it.app) || is_behind(state, it, app))
     };
-    needed.into_iter().filter_map(|app| state.current(app)).filter(is_unfinished).collect()
+    needed.into_iter().filter_map(|app| state.current(app)).filter(is_missing).collect()
+}
+
+/// Whether a migration has gone back since `app` got its definition. Its run then says nothing about that definition.
+fn is_behind(state: &ClusterState, migration: &AppVersion, app: &AppId) -> bool {
+    let Some(defined_at) = state.current(app).map(|current| current.last_config_change) else { return false };
+    let earlier = state.app_versions(&migration.app).take_while(|(version, _)| *version <= defined_at);
+    let is_same: Vec<bool> =
+        earlier.map(|(_, it)| migration.spec.diff(&it.spec) != SpecChange::Replace).collect();
+    is_same.last() == Some(&false) && is_same.contains(&true)
 }
 
 /// An upgrade without a new version keeps the instances that have the current one, and waits for them.

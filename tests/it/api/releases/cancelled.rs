@@ -73,6 +73,8 @@ async fn starts_no_new_version_after_the_migration_alone_was_rolled_back_automat
     shop.run_with(&[("web:2", 1)]);
     assert_eq!(shop.spec("migrate").image(), Some("web:1"));
     shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("restart shop/migrate", &[]).await;
+    shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
     shop.change("deploy .", &[]).await;
     assert_eq!(["migrate", "web"].map(|it| shop.spec(it).image() == Some("web:2")), [true; 2]);
     assert!(!shop.cluster.state.has_outdated_instances(&id("web")));

@@ -93,3 +93,26 @@ async fn migration_that_is_replaced_during_the_rollback_of_another_app_still_run
         assert_eq!(shop.status("migrate").await, "finished");
     }
 }
+
+#[tokio::test]
+async fn finishing_a_cancelled_upgrade_waits_for_the_migration_of_its_group() {
+    let shop = Shop::new();
+    let release = |tag: &str| {
+        let web = json!({"id": "/shop/front/web", "cmd": tag, "cpus": 0.1, "mem": 1, "portDefinitions": []});
+        let front = json!({"id": "/shop/front", "dependencies": [id("migrate")], "apps": [web]});
+        json!({"definitions": [{"id": "/shop", "apps": [unlimited_migration(tag)], "groups": [front]}]})
+    };
+    shop.0.post("/v1/definitions", release("1")).await.expect_status(200);
+    shop.run(&[]);
+    let web = shop.task("front/web").unwrap().id;
+    shop.0.post("/v1/definitions", release("2")).await.expect_status(200);
+    shop.start("migrate");
+    let deployment = shop.0.state().deployments.values().next().unwrap().id.clone();
+    shop.0.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
+
+    shop.0.post("/v2/apps/shop/front/web/restart", json!({})).await.expect_status(200);
+    shop.run(&["migrate"]);
+    assert_eq!(shop.task("front/web").unwrap().id, web);
+    shop.run(&[]);
+    assert_ne!(shop.task("front/web").unwrap().id, web);
+}
