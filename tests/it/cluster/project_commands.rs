@@ -68,7 +68,11 @@ fn stops_starts_and_restarts_a_project_in_one_deployment_and_in_order() {
     let change = |line: &str, expected: &str| {
         let (count, length) = (deployments(), journal().len());
         let printed = run(api, line, 0);
-        eventually(expected, || (journal()[length..] == *expected).then_some(()));
+        // An instance is replaced as soon as it has stopped, which may be before the other one has.
+        let (one_by_one, together) = ("stop web\nstart web\nstop web\n", "stop web\nstop web\nstart web\n");
+        eventually(expected, || {
+            (journal()[length..].replace(one_by_one, together) == expected).then_some(())
+        });
         assert_eq!(deployments(), count + 1, "{line}");
         printed
     };
