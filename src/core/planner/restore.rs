@@ -152,10 +152,8 @@ fn reason_to_keep(
     if state.data_work_since(app).is_some() {
         return Some("it may be changing data");
     }
-    let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
-    let was_ready = is_upgraded
-        || rollout_counts(state, app, now).new_ready > 0
-        || new.filter_map(|row| row.task.as_ref()).any(|task| task.ready_at.is_some());
+    let was_ready =
+        is_upgraded || rollout_counts(state, app, now).new_ready > 0 || state.was_new_instance_ready(app);
     (was_ready && spec.data().is_some_and(AppData::is_written))
         .then_some("that may have converted the data in its volume")
 }

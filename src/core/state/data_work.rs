@@ -68,6 +68,12 @@ impl ClusterState {
         })
     }
 
+    /// Whether a task of the app's current configuration is or was ready.
+    pub fn was_new_instance_ready(&self, app: &AppId) -> bool {
+        let new = self.app_instances(app).filter(|row| !self.is_outdated(row));
+        new.filter_map(|row| row.task.as_ref()).any(|task| task.ready_at.is_some())
+    }
+
     /// Whether `waitForDataWork` protects an instance from deadlines and health checks.
     pub fn has_data_work(&self, row: &InstanceRow) -> bool {
         let spec = self.effective_spec(row).filter(|spec| spec.upgrade.options.waits_for_data_work());

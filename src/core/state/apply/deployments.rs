@@ -121,14 +121,18 @@ fn continue_as(
     }
 }
 
-/// An app whose upgrade is done may have converted its data, so no later failure may take it back to the version before.
+/// A new version that was ready may have converted its data, so no later failure may take the app back to the one before.
 fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
-    let done = cancelled.plan.steps.iter().take(cancelled.steps_done as usize);
-    for app in done.flat_map(Step::upgraded_apps) {
+    let steps = (0u32..).zip(&cancelled.plan.steps);
+    for (at, app) in steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app))) {
+        let was_ready = at < cancelled.steps_done || state.was_new_instance_ready(app);
         let is_writer = state
             .current(app)
             .is_some_and(|it| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written));
-        if is_writer && let Some(row) = state.apps.get_mut(app) {
+        if was_ready
+            && is_writer
+            && let Some(row) = state.apps.get_mut(app)
+        {
             row.last_good = Some(row.version);
         }
     }

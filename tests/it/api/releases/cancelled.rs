@@ -171,3 +171,24 @@ async fn failed_upgrade_of_a_database_returns_to_the_version_that_the_cancelled_
         assert_eq!(shop.spec("db").image(), Some("db:2"), "{command}");
     }
 }
+
+#[tokio::test]
+async fn database_that_was_ready_counts_as_upgraded_before_its_step_is_done() {
+    for (was_ready, image) in [(true, "db:2"), (false, "db:1")] {
+        let mut shop = shop_before_migration().await;
+        let is_new = |shop: &Shop| shop.live("db").iter().any(|row| !shop.cluster.state.is_outdated(row));
+        while !is_new(&shop) {
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        }
+        if was_ready {
+            shop.cluster.apply_agent_updates();
+        }
+        assert_eq!(shop.cluster.state.deployments.values().next().unwrap().steps_done, 0);
+
+        shop.edit(2, "DB=3");
+        shop.expect("deploy . --force -d", &["exit 0"]).await;
+        shop.settle(Some("db"));
+        assert_eq!(shop.spec("db").image(), Some(image));
+    }
+}
