@@ -196,12 +196,25 @@ fn scale(
     if counted < target {
         let returning = returning_instances(state, app_instances, target - counted);
         if !returning.is_empty() {
+            // They would start with the current definition.
+            if state.is_held_by_migration(app) {
+                return Vec::new();
+            }
             return vec![Intent::ReturnToService(returning)];
         }
         return create(state, app, target - counted, new_id);
     }
-    let surplus = usize::try_from(counted - target).unwrap_or(usize::MAX);
-    let ids = victims(state, &app_instances.counted, surplus, &[], &app_version.spec);
+    let mut candidates = app_instances.counted.clone();
+    // The earlier run of a migration stays while its successor runs, and goes when that has finished.
+    let is_earlier_run = |row: &&InstanceRow| row.is_finished && state.is_outdated(row);
+    if state.has_running_migration(app) {
+        candidates.retain(|row| !is_earlier_run(row));
+    }
+    let superseded =
+        candidates.iter().copied().filter(|row| is_earlier_run(row) && state.has_app_finished(app));
+    let superseded: Vec<InstanceId> = superseded.map(|row| row.id.clone()).collect();
+    let surplus = candidates.len().saturating_sub(usize::try_from(target).unwrap_or(usize::MAX));
+    let ids = victims(state, &candidates, surplus, &superseded, &app_version.spec);
     decommission(ids, Some(target), "more instances than desired")
 }
 

@@ -192,3 +192,16 @@ async fn database_that_was_ready_counts_as_upgraded_before_its_step_is_done() {
         assert_eq!(shop.spec("db").image(), Some(image));
     }
 }
+
+#[tokio::test]
+async fn migration_that_finishes_after_a_cancel_stays_finished() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    let run = shop.live("migrate").remove(0).id;
+    (0..10).for_each(|_| shop.step());
+    assert_eq!(shop.run_with(&[("web:2", 0)]), [1]);
+    assert_eq!(shop.started("migrate"), [run]);
+    shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+    shop.change("restart shop/web", &[]).await;
+    assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
+}
