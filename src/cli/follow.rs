@@ -291,7 +291,7 @@ impl Followed {
             }
             Outcome::DoesNotStart => format!("{id} does not start: {}", self.problem),
             Outcome::Cancelled => format!(
-                "the deployment was cancelled, and instances of {id} still run an earlier definition; repeat the change to \
+                "the deployment was cancelled, and {id} does not run its current definition; repeat the change to \
                  finish it, or undo it with 'platformd rollback {id}'"
             ),
             Outcome::Replaced => {

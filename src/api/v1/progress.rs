@@ -218,7 +218,7 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
                         .app_instances(app)
                         .any(|it| !state.is_outdated(it) && (it.has_failed || it.retries.is_some())),
             must_end: current.is_migration(),
-            is_skipped: state.is_migration_skipped(app),
+            is_skipped: state.is_migration_skipped(app) || state.is_held_for_good(app),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }

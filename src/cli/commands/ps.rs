@@ -135,7 +135,7 @@ fn outdated_footer<'a>(apps: impl IntoIterator<Item = &'a AppWithSummary>) -> St
     let describe = |it: &AppWithSummary| {
         let id = &it.app.id;
         format!(
-            "{id} has instances of an earlier definition, since its upgrade was cancelled; 'platformd explain {id}' says what \
+            "{id} does not run its current definition, since its deployment was cancelled; 'platformd explain {id}' says what \
              to do\n"
         )
     };

@@ -54,7 +54,7 @@ pub struct AppFacts {
     pub has_attempts_left: bool,
     /// Whether it is a migration. One can be running without a deployment that waits for it.
     pub must_end: bool,
-    /// Whether it is a migration that has not begun, and that no deployment will start.
+    /// Whether nothing will start its definition: it is a migration that has not begun, or waits for one that is not under way.
     pub is_skipped: bool,
     /// How long the youngest task has been running.
     pub shortest_run: Duration,

@@ -128,7 +128,7 @@ pub enum Outcome {
     RolledBack,
     /// Tasks keep failing, none is ready, and there is no version to go back to. The deployment continues.
     DoesNotStart,
-    /// The deployment has ended, and instances still run an earlier definition.
+    /// The deployment has ended, and the app does not run its current definition.
     Cancelled,
     /// There is a later change of the app.
     Replaced,

@@ -146,7 +146,7 @@ problem_codes! {
     AppUnreachable = "app_unreachable",
     /// Instances are missing for another reason.
     AppStarting = "app_starting",
-    /// The app's deployment has ended, and instances still have an earlier definition.
+    /// The app's deployment has ended, and instances still have an earlier definition, or wait for a migration.
     UpgradeCancelled = "upgrade_cancelled",
     /// A task has failed recently, and was replaced.
     AppRecovering = "app_recovering",

@@ -234,14 +234,19 @@ pub(super) fn count(rows: &[&InstanceRow]) -> u32 {
     rows.len().try_into().unwrap_or(u32::MAX)
 }
 
-/// Creates `count` instances of an app's current version, in batches of at most [`INSTANCES_PER_CREATE_MAX`].
+/// Creates `count` instances of an app's current version, unless that lacks a migration, in batches of at most [`INSTANCES_PER_CREATE_MAX`].
 pub(super) fn create(
     state: &ClusterState,
     app: &AppId,
     count: u32,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let Some(version) = state.apps.get(app).map(|row| row.version) else { return Vec::new() };
+    let version = if state.is_held_by_migration(app) {
+        state.version_before_migration(app)
+    } else {
+        state.apps.get(app).map(|row| row.version)
+    };
+    let Some(version) = version else { return Vec::new() };
     // Also after a cancelled deployment.
     if state.is_stopping_earlier_run(app) {
         return Vec::new();

@@ -101,10 +101,10 @@ fn action(app: &AppId, kind: ActionKind) -> Action {
     Action { app: app.clone(), kind, tasks_to_kill: Vec::new() }
 }
 
-/// Whether this deployment must also replace outdated instances that a cancelled deployment has left. It does so even
+/// Whether this deployment must also finish the upgrade that a cancelled deployment has left. It does so even
 /// if it only scales the app. With an unchanged definition, it does so only if the app has no other deployment.
 fn should_finish_replacement(state: &ClusterState, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
-    state.has_outdated_instances(app) && (new != old || state.app_deployments(app).next().is_none())
+    state.has_unfinished_upgrade(app) && (new != old || state.app_deployments(app).next().is_none())
 }
 
 fn kind_of(old: &RunSpec, new: &RunSpec, restart: bool) -> Option<ActionKind> {

@@ -37,7 +37,7 @@ pub fn new_releases(
         Release { deployment: Some(start.id.clone()), at: start.version.0, apps, ..about.clone() };
     for change in start.changes.iter().filter(|change| is_member(&change.app)) {
         release.apps.insert(change.app.clone(), start.version);
-        if replaces_instances(state, change) || state.has_outdated_instances(&change.app) {
+        if replaces_instances(state, change) || state.has_unfinished_upgrade(&change.app) {
             release.changed.insert(change.app.clone());
         }
         if change.expected.is_none() {

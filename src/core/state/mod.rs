@@ -6,6 +6,7 @@ mod absent_data;
 mod app_data;
 pub mod apply;
 mod authority;
+mod awaited_migrations;
 mod brake;
 mod capabilities;
 pub mod certificates;

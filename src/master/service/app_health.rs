@@ -134,6 +134,7 @@ fn health<'a>(
         }
         _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
         _ if is_short && instances.has_unreachable => (Some(ProblemCode::AppUnreachable), None),
+        _ if state.is_held_by_migration(&row.id) => (Some(ProblemCode::UpgradeCancelled), None),
         _ if is_short => (Some(ProblemCode::AppStarting), None),
         _ if instances.has_outdated && deploying_since.is_none() => {
             (Some(ProblemCode::UpgradeCancelled), None)

@@ -106,7 +106,7 @@ impl ClusterService {
             .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()));
         let preview = |change: AppChange| AppPreview {
             replaces_instances: (replaces_instances(state, &change)
-                || state.has_outdated_instances(&change.app))
+                || state.has_unfinished_upgrade(&change.app))
                 && state.current(&change.app).is_some_and(|current| current.spec.instances > 0),
             spec: change.content.map(|version| version.spec),
             app: change.app,

@@ -104,7 +104,18 @@ fn start(state: &ClusterState, project: &AppId) -> Edits {
     let members = state.apps_in_group(project.as_str()).filter_map(|app| state.current(app));
     for member in members.filter(|member| is_stopped(&member.spec)) {
         let app = &member.app;
-        if let Some(earlier) = spec_before_stop(state, app) {
+        // Refusing the request would leave the whole project stopped.
+        let is_undone = |it: &&AppId| state.has_app_finished(it) || state.is_migration_behind(it, app);
+        if let Some(migration) = state.awaited_migrations(app).find(is_undone) {
+            let name = if is_in_group(migration.as_str(), project.as_str()) {
+                migration.as_str()
+            } else {
+                "of another group"
+            };
+            let note =
+                format!("{app} stays stopped, since its migration {name} was rolled back; deploy both again");
+            edits.notes.push((app.clone(), note));
+        } else if let Some(earlier) = spec_before_stop(state, app) {
             edits
                 .apps
                 .push((app.clone(), scale(&member.spec, earlier.instances, earlier.is_on_every_agent())));

@@ -1,5 +1,6 @@
 //! Releases of apps with data: pulls before a stop, kept images, migrations, first starts, and early rollbacks.
 
+mod awaited_migrations;
 mod replaced_migrations;
 
 use std::time::Duration;

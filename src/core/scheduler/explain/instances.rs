@@ -122,6 +122,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         paused(state, app),
         earlier_step(state, app),
         state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
+        state.describe_awaited_migration(app).map(|text| format!("Its deployment has ended, and {text}.")),
         failed_run(state, app),
         skipped_run(state, app),
         relocating_instances(live),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{Recorder, is_repeated, project_volumes, releases, secrets};
+use super::{Recorder, awaited_migrations, is_repeated, project_volumes, releases, secrets};
 use crate::domain::{
     ActionKind, AppData, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
@@ -46,6 +46,10 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
+    awaited_migrations::record(state, &start.plan);
+    for change in &changes {
+        upgrade_pending(state, &change.app);
+    }
     if let Some(request) = &start.request {
         let created = changes.iter().any(|change| change.before.is_none());
         let result = RequestResult::Deployment { id: start.id.clone(), version: start.version, created };
@@ -245,6 +249,8 @@ fn record_change(
     let (app, version) = (change.app.clone(), start.version);
     project_volumes::record_use(state, &app);
     let kind = kind_of(state.current(&app), change.content.as_deref());
+    let is_going_back = change.same_as.is_some() && matches!(kind, AppEventKind::Updated);
+    let was_migration = state.current(&app).is_some_and(AppVersion::is_migration);
     let event = AppEvent {
         app: app.clone(),
         change: kind,
@@ -286,6 +292,7 @@ fn record_change(
             autoscaling: None,
             has_failed_run: false,
             has_unmigrated_data: false,
+            awaited_migrations: BTreeSet::new(),
         });
         row.version = version;
         row.deployment = Some(start.id.clone());
@@ -304,7 +311,13 @@ fn record_change(
         }
         None => {}
     }
-    upgrade_pending(state, &app);
+    // An earlier definition does not need the migrations of the one that it replaces.
+    if is_going_back {
+        awaited_migrations::release(state, &app);
+    }
+    if was_migration && !state.current(&app).is_some_and(AppVersion::is_migration) {
+        awaited_migrations::release_dependents(state, &app);
+    }
     AppChangeRecord { app, before, after }
 }
 
@@ -396,7 +409,10 @@ fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Reco
 fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
     let changes = state.deployments.get(id).map(|row| row.changes.clone()).unwrap_or_default();
     for change in changes {
-        if let Some(app) = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after) {
+        // Stopping an app that waits for a migration does not show that its definition works.
+        let is_untried = state.awaits_migration(&change.app);
+        let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);
+        if !is_untried && let Some(app) = app {
             app.last_good = change.after;
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
-use super::owner;
+use super::{awaited_migrations, owner};
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Level, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
@@ -17,9 +17,11 @@ pub(super) fn create(
 ) {
     let row = state.apps.get(app);
     let found = row.map(|row| row.version);
-    let is_beside_canary =
-        || state.can_grow_in_canary(app) && state.versions.contains(&(app.clone(), version));
-    let Some(row) = row.filter(|row| row.version == version || is_beside_canary()) else {
+    let may_be_earlier = || {
+        (state.can_grow_in_canary(app) || state.is_held_by_migration(app))
+            && state.versions.contains(&(app.clone(), version))
+    };
+    let Some(row) = row.filter(|row| row.version == version || may_be_earlier()) else {
         return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
     };
     if state.is_paused(app) {
@@ -37,6 +39,10 @@ pub(super) fn create(
             continue; // A repeated proposal.
         }
         insert_pending(state, &app, version, id, record);
+    }
+    // A deployment starts an app before its step if its dependencies allow that.
+    if found == Some(version) && state.awaits_migration(&app) && !state.is_held_by_migration(&app) {
+        awaited_migrations::release(state, &app);
     }
 }
 
@@ -189,10 +195,12 @@ pub(super) fn remove_detached(state: &mut ClusterState, app: &AppId, record: &mu
 }
 
 /// Gives the current version to the pending instances of an app with persistent volumes, since such instances are upgraded
-/// in place. Returns whether any instance changed.
+/// in place, but not before their migrations. Returns whether any instance changed.
 pub(super) fn upgrade_pending(state: &mut ClusterState, app: &AppId) -> bool {
     let Some(version) = state.apps.get(app).map(|row| row.version) else { return false };
-    if !state.current(app).is_some_and(|app_version| app_version.spec.is_resident()) {
+    if !state.current(app).is_some_and(|app_version| app_version.spec.is_resident())
+        || state.awaits_migration(app)
+    {
         return false;
     }
     let is_outdated = |row: &&InstanceRow| row.is_pending() && row.version != version && state.has_app(row);

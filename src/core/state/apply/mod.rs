@@ -4,6 +4,7 @@
 
 mod agents;
 mod autoscaling;
+mod awaited_migrations;
 mod brake;
 mod clock;
 mod deployments;

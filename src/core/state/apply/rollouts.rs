@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Recorder;
 use super::deployments::record_deployment;
 use super::drains::return_to_service;
+use super::{Recorder, awaited_migrations};
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{
-    AppId, DeploymentId, ErrorRate, Goal, InstanceId, Level, Pause, Rollout, RolloutPhase, SpecVersion, Step,
-    Timestamp, Traffic,
+    ActionKind, AppId, DeploymentId, ErrorRate, Goal, InstanceId, Level, Pause, Rollout, RolloutPhase,
+    SpecVersion, Step, Timestamp, Traffic,
 };
 use crate::state::event::DeploymentChange;
 use crate::state::{AdvanceRollout, ClusterState, DeploymentRow, InstanceRow, Refusal};
@@ -55,6 +55,13 @@ pub(in crate::state) fn begin_step(state: &mut ClusterState, id: &DeploymentId) 
     let step = usize::try_from(deployment.steps_done).ok().and_then(|at| deployment.plan.steps.get(at));
     for app in step.into_iter().flat_map(Step::upgraded_apps) {
         begin(state, &deployment, app);
+    }
+    for action in step.into_iter().flat_map(|step| &step.actions) {
+        let starts_instances = matches!(action.kind, ActionKind::Scale | ActionKind::Restart)
+            && state.current(&action.app).is_some_and(|current| current.spec.instances > 0);
+        if starts_instances {
+            awaited_migrations::release(state, &action.app);
+        }
     }
 }
 

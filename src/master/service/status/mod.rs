@@ -235,12 +235,13 @@ fn app_problem(
         && state.current(app).is_some_and(|current| current.spec.max_attempts().is_some());
     let causes = [
         state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
-        (health.problem == Some(ProblemCode::UpgradeCancelled)).then(|| {
+        (health.problem == Some(ProblemCode::UpgradeCancelled) && state.has_outdated_instances(app)).then(|| {
             format!(
                 "its upgrade was cancelled, and instances still have an earlier definition; repeat the change to finish it, \
                  or undo it with 'platformd rollback {app}'"
             )
         }),
+        state.describe_awaited_migration(app),
         is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {

@@ -1,6 +1,6 @@
 //! What follows a release whose deployment was cancelled.
 
-use super::lifecycle::migrating_shop;
+use super::lifecycle::{NEW_SERVICE, migrating_shop};
 use super::*;
 
 const REFUSAL: &str = "its migration /shop/migrate has not succeeded";
@@ -191,6 +191,88 @@ async fn database_that_was_ready_counts_as_upgraded_before_its_step_is_done() {
         shop.settle(Some("db"));
         assert_eq!(shop.spec("db").image(), Some(image));
     }
+}
+
+#[tokio::test]
+async fn new_service_waits_for_the_migration_after_a_cancel() {
+    for code in [0, 1] {
+        let mut shop = migrating_shop(NEW_SERVICE).await;
+        shop.cancel().await;
+        (0..10).for_each(|_| shop.step());
+        assert_eq!(shop.started("new"), []);
+        let reason = "its migration /shop/migrate has not succeeded";
+        shop.expect("explain shop/new", &[reason]).await;
+        shop.expect("status shop", &[reason]).await;
+        shop.expect("ps", &["/shop/new does not run its current definition"]).await;
+        shop.expect("wait shop/new --timeout 1s", &["not done after 1 s", "exit 6"]).await;
+
+        shop.run_with(&[("web:2", code)]);
+        if code == 1 {
+            assert_eq!(shop.started("new"), []);
+            shop.expect("wait shop/new", &["the deployment was cancelled", "exit 6"]).await;
+            shop.expect("restart shop/new -d", &[REFUSAL, "exit 1"]).await;
+            shop.expect("deploy . --dry-run", &["/shop/new: would get new instances"]).await;
+            shop.change("deploy .", &[]).await;
+        }
+        assert_eq!(shop.live("new").len(), 1);
+        assert!(!shop.expect("status shop", &[]).await.contains(reason));
+    }
+}
+
+#[tokio::test]
+async fn stopping_a_service_does_not_lift_the_wait_for_its_migration() {
+    let mut shop = shop_before_migration().await;
+    shop.cancel().await;
+    shop.change("scale shop/web 0", &[]).await;
+    for command in ["scale shop/web 1", "scale shop/web 1", "start shop/web"] {
+        shop.expect(&format!("{command} -d"), &[REFUSAL, "exit 1"]).await;
+    }
+
+    // A failed release must not return to the definition that has never run.
+    shop.begin(3).await;
+    shop.settle(Some("migrate"));
+    assert_eq!(shop.spec("web").image(), Some("web:1"));
+}
+
+#[tokio::test]
+async fn stopped_service_starts_after_its_migration_or_its_rollback() {
+    for (remedy, image) in [("restart shop/migrate", "web:2"), ("rollback shop/web", "web:1")] {
+        let mut shop = shop_before_migration().await;
+        shop.cancel().await;
+        shop.change("stop shop/web", &[]).await;
+        shop.change(remedy, &[]).await;
+        if shop.spec("web").instances == 0 {
+            shop.change("start shop/web", &[]).await;
+        }
+        assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some(image), 1), "{remedy}");
+    }
+}
+
+#[tokio::test]
+async fn project_that_was_stopped_during_its_migration_starts_with_it() {
+    let mut shop = migrating_shop("").await;
+    shop.change("stop shop --force", &[]).await;
+    shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
+    shop.expect("start shop -d", &["exit 0"]).await;
+    while shop.live("migrate").is_empty() {
+        shop.cluster.apply_agent_updates();
+        shop.step();
+    }
+    assert_eq!(shop.started("web"), []);
+    shop.settle(None);
+    assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:2"), 1));
+}
+
+#[tokio::test]
+async fn project_starts_without_a_service_whose_migration_was_rolled_back() {
+    let mut shop = migrating_shop(NEW_SERVICE).await;
+    assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
+    shop.expect("start shop/new -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("stop shop", &[]).await;
+    shop.change("start shop", &["/shop/new stays stopped"]).await;
+    assert_eq!(["db", "web", "new"].map(|it| shop.live(it).len()), [1, 1, 0]);
+    shop.release(2, "").await;
+    assert_eq!(shop.live("new").len(), 1);
 }
 
 #[tokio::test]

@@ -269,7 +269,7 @@ pub(super) async fn migrating_shop(new_services: &str) -> Shop {
     shop
 }
 
-const NEW_SERVICE: &str = "  new: {image: new, restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
+pub(super) const NEW_SERVICE: &str = "  new: {image: new, restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
 
 #[tokio::test]
 async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
@@ -405,7 +405,7 @@ async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
             shop.expect(command, &["cancelled", "'platformd rollback /shop/b'"]).await;
         }
         shop.expect("status shop", &["b: 1 desired; its upgrade was cancelled"]).await;
-        let remark = "/shop/b has instances of an earlier definition";
+        let remark = "/shop/b does not run its current definition";
         for command in ["ps", "ps shop", "ps shop/b"] {
             shop.expect(command, &[remark]).await;
         }

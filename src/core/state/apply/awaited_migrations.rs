@@ -1,0 +1,57 @@
+//! Records which migrations an app waits for, and when it stops waiting.
+
+use std::collections::BTreeSet;
+
+use super::instances::upgrade_pending;
+use crate::domain::{ActionKind, AppId, AppVersion, Level, Plan};
+use crate::state::ClusterState;
+
+/// Lets the apps of a plan wait for its migrations.
+pub(super) fn record(state: &mut ClusterState, plan: &Plan) {
+    let actions = plan.steps.iter().flat_map(|step| &step.actions);
+    let changed = actions.filter(|it| matches!(it.kind, ActionKind::Scale | ActionKind::Restart));
+    let versions: Vec<&AppVersion> =
+        changed.filter_map(|it| state.current(&it.app)).filter(|it| it.spec.instances > 0).collect();
+    let migrations: BTreeSet<&AppId> =
+        versions.iter().filter(|it| it.is_migration()).map(|it| &it.app).collect();
+    if migrations.is_empty() || state.level() < Level::V0_4 {
+        return;
+    }
+    let mut waits: Vec<(AppId, AppId)> = Vec::new();
+    for version in &versions {
+        let missing = state.missing_migrations(&version.app, &version.spec).into_iter().map(|it| &it.app);
+        waits
+            .extend(missing.filter(|it| migrations.contains(it)).map(|it| (version.app.clone(), it.clone())));
+    }
+    for (app, migration) in waits {
+        if let Some(row) = state.apps.get_mut(&app) {
+            row.awaited_migrations.insert(migration);
+        }
+    }
+}
+
+/// Ends all waits of an app.
+pub(super) fn release(state: &mut ClusterState, app: &AppId) {
+    if state.awaits_migration(app)
+        && let Some(row) = state.apps.get_mut(app)
+    {
+        row.awaited_migrations.clear();
+        upgrade_pending(state, app);
+    }
+}
+
+/// Ends the waits for a migration that has finished, was deleted, or is no longer one.
+pub(super) fn release_dependents(state: &mut ClusterState, migration: &AppId) {
+    let is_migration = state.current(migration).is_some_and(AppVersion::is_migration);
+    if is_migration && !state.has_app_finished(migration) {
+        return;
+    }
+    let waiting = state.apps.values().filter(|row| row.awaited_migrations.contains(migration));
+    let released = waiting.filter(|row| !is_migration || !state.is_migration_behind(migration, &row.id));
+    for app in released.map(|row| row.id.clone()).collect::<Vec<AppId>>() {
+        if let Some(row) = state.apps.get_mut(&app) {
+            row.awaited_migrations.remove(migration);
+        }
+        upgrade_pending(state, &app);
+    }
+}

@@ -1,0 +1,113 @@
+//! The migrations without which the definition of an app must not start.
+//!
+//! The steps of a deployment order only its own work, and end with it. [`AppRow::awaited_migrations`] also covers instances
+//! that restart or are replaced, and outlives a deployment that fails or is cancelled.
+
+use std::collections::BTreeSet;
+
+use super::{AppRow, ClusterState};
+use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion};
+
+impl ClusterState {
+    pub fn awaited_migrations(&self, app: &AppId) -> impl Iterator<Item = &AppId> {
+        self.apps.get(app).into_iter().flat_map(|row| &row.awaited_migrations)
+    }
+
+    pub fn awaits_migration(&self, app: &AppId) -> bool {
+        self.awaited_migrations(app).next().is_some()
+    }
+
+    /// Whether the app should have instances, but its deployment has ended while it waited for a migration.
+    pub fn is_held_by_migration(&self, app: &AppId) -> bool {
+        self.awaits_migration(app)
+            && self.current(app).is_some_and(|current| current.spec.instances > 0)
+            && self.app_deployments(app).next().is_none()
+    }
+
+    /// Whether a deployment has work left to give the app's instances its current definition.
+    pub fn has_unfinished_upgrade(&self, app: &AppId) -> bool {
+        self.has_outdated_instances(app) || self.is_held_by_migration(app)
+    }
+
+    /// The version for new instances of a held app: the one that it runs or ran. `None` if it was new or stopped, and for an
+    /// app that ends, which would repeat its work.
+    pub fn version_before_migration(&self, app: &AppId) -> Option<SpecVersion> {
+        let old = self.app_instances(app).filter(|row| row.goal == Goal::Running && self.is_outdated(row));
+        let version = old.map(|row| row.version).max().or(self.apps.get(app)?.last_good)?;
+        let spec = &self.versions.get(&(app.clone(), version))?.spec;
+        (spec.instances > 0 && spec.completion.is_none()).then_some(version)
+    }
+
+    /// The migrations that `spec` needs, also through other apps, and that have not succeeded.
+    pub fn missing_migrations<'a>(&'a self, app: &AppId, spec: &RunSpec) -> Vec<&'a AppVersion> {
+        let row = self.apps.get(app);
+        if row.is_some_and(|row| self.has_worked(row, spec)) {
+            return Vec::new();
+        }
+        let mut needed: BTreeSet<&AppId> = BTreeSet::new();
+        let mut next = vec![(app, spec)];
+        while let Some((dependent, spec)) = next.pop() {
+            for (_, other) in self.direct_dependencies(dependent, spec) {
+                if needed.insert(other) {
+                    next.extend(self.current(other).map(|current| (other, &current.spec)));
+                }
+            }
+        }
+        let is_missing = |it: &&AppVersion| {
+            // Stopping a migration does not do its work.
+            let is_awaited = row.is_some_and(|row| row.awaited_migrations.contains(&it.app));
+            let is_unfinished = it.spec.instances > 0 && !self.has_app_finished(&it.app);
+            it.is_migration()
+                && (is_awaited
+                    || is_unfinished
+                    || self.has_failed_last_run(&it.app)
+                    || self.is_migration_behind(&it.app, app))
+        };
+        needed.into_iter().filter_map(|app| self.current(app)).filter(is_missing).collect()
+    }
+
+    /// Whether it is the app's last good definition, as after a cancelled restart.
+    fn has_worked(&self, app: &AppRow, spec: &RunSpec) -> bool {
+        let good = app.last_good.and_then(|good| self.versions.get(&(app.id.clone(), good)));
+        good.is_some_and(|good| spec.diff(&good.spec) != SpecChange::Replace)
+    }
+
+    /// Whether a migration has gone back since `app` got its definition. Its run then says nothing about that definition.
+    pub fn is_migration_behind(&self, migration: &AppId, app: &AppId) -> bool {
+        let Some((current, dependent)) = self.current(migration).zip(self.current(app)) else { return false };
+        let earlier =
+            self.app_versions(migration).take_while(|(version, _)| *version <= dependent.last_config_change);
+        let is_same: Vec<bool> =
+            earlier.map(|(_, it)| current.spec.diff(&it.spec) != SpecChange::Replace).collect();
+        is_same.last() == Some(&false) && is_same.contains(&true)
+    }
+
+    /// Whether the current version of a migration is running, or will run without another request.
+    pub fn is_migration_under_way(&self, migration: &AppId) -> bool {
+        let mut current =
+            self.app_instances(migration).filter(|row| row.is_counted() && !self.is_outdated(row));
+        self.app_deployments(migration).next().is_some()
+            || current.any(|row| row.is_live() || row.is_pending())
+    }
+
+    /// Whether a held app stays so until a user acts.
+    pub fn is_held_for_good(&self, app: &AppId) -> bool {
+        self.is_held_by_migration(app)
+            && !self.awaited_migrations(app).all(|it| self.is_migration_under_way(it))
+    }
+
+    /// Why a held app does not start its definition, and what follows.
+    pub fn describe_awaited_migration(&self, app: &AppId) -> Option<String> {
+        let current = self.current(app).filter(|_| self.is_held_by_migration(app))?;
+        // A chain may lead out of the reader's scope.
+        let is_known = |it: &&AppId| {
+            current.spec.dependencies.contains(it.as_str())
+                || (current.spec.name_in_project(app).is_some() && it.parent() == app.parent())
+        };
+        let known = self.awaited_migrations(app).find(is_known);
+        let migration =
+            known.map_or_else(|| "a migration that it needs".to_owned(), |it| format!("its migration {it}"));
+        let next = if self.is_held_for_good(app) { "deploy both again" } else { "that is under way" };
+        Some(format!("its current definition does not start while {migration} has not succeeded; {next}"))
+    }
+}
