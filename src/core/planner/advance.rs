@@ -241,8 +241,8 @@ pub(super) fn create(
     count: u32,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let version = if state.is_held_by_migration(app) {
-        state.version_before_migration(app)
+    let version = if state.awaits_migration(app) && state.app_deployments(app).next().is_none() {
+        state.startable_version(app)
     } else {
         state.apps.get(app).map(|row| row.version)
     };

@@ -137,6 +137,11 @@ pub fn take_current_values(state: &ClusterState, spec: &mut RunSpec) {
     spec.secret_revisions.extend(secrets);
 }
 
+/// Changed keys wait for the app's deployment and for its migrations, since they start its current definition.
+pub fn can_update_keys(state: &ClusterState, app: &AppId) -> bool {
+    state.app_deployments(app).next().is_none() && !state.awaits_migration(app)
+}
+
 /// The deployment that gives an app the values of its changed keys and secrets. `None` if there is nothing to change.
 pub fn update_keys(
     state: &ClusterState,

@@ -19,7 +19,11 @@ pub fn fit_to_agents(state: &ClusterState, spec: &mut RunSpec) {
 /// The agents on which an app has to run; `None` if it does not run on every agent.
 pub(super) fn desired_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
     let app_version = state.current(app).filter(|app_version| app_version.spec.is_on_every_agent())?;
-    Some(every_agent_targets(state, &app_version.spec))
+    // Instances are placed by the constraints of their own version.
+    let is_waiting = state.awaits_migration(app) && state.app_deployments(app).next().is_none();
+    let earlier =
+        is_waiting.then(|| state.versions.get(&(app.clone(), state.startable_version(app)?))).flatten();
+    Some(every_agent_targets(state, earlier.map_or(&app_version.spec, |it| &it.spec)))
 }
 
 /// Creates instances for agents in `wanted` that have none, and removes surplus instances. At most one runs on each

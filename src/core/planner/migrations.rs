@@ -40,7 +40,10 @@ pub(super) fn blocked_apps<'a>(
                 .current(app)
                 .is_some_and(|it| it.spec.max_attempts().is_some() || final_failure(state, app).is_some())
     };
-    waiting_apps(state, failed, failed.remaining_apps().filter(is_given_up).collect())
+    let mut blocked = waiting_apps(state, failed, failed.remaining_apps().filter(is_given_up).collect());
+    let lacks_migration = |app: &&AppId| state.awaited_migrations(app).any(|it| !continued.contains(it));
+    blocked.extend(failed.remaining_apps().filter(lacks_migration));
+    blocked
 }
 
 /// The migrations of a deployment that have not finished, and the apps that wait for them, also through others.

@@ -48,7 +48,7 @@ pub use advance::advance;
 pub use autoscale::{AutoscaleMemory, autoscale};
 pub use brake::{MissingAgents, plan_brake};
 pub use change_app::{SpecSource, change_app, next_version, renew_app, replaces_instances};
-pub use config_keys::{changed_keys, resolve_keys, take_current_values, update_keys};
+pub use config_keys::{can_update_keys, changed_keys, resolve_keys, take_current_values, update_keys};
 pub use dependency_order::CyclicDependencies;
 pub use edit::{Definitions, Edit};
 pub use every_agent::fit_to_agents;

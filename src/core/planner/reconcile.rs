@@ -194,12 +194,11 @@ fn scale(
     let target = app_version.spec.instances;
     let counted = u32::try_from(app_instances.counted.len()).unwrap_or(u32::MAX);
     if counted < target {
+        if state.startable_version(app).is_none() {
+            return Vec::new();
+        }
         let returning = returning_instances(state, app_instances, target - counted);
         if !returning.is_empty() {
-            // They would start with the current definition.
-            if state.is_held_by_migration(app) {
-                return Vec::new();
-            }
             return vec![Intent::ReturnToService(returning)];
         }
         return create(state, app, target - counted, new_id);

@@ -29,28 +29,38 @@ impl ClusterState {
         self.has_outdated_instances(app) || self.is_held_by_migration(app)
     }
 
-    /// The version for new instances of a held app: the one that it runs or ran. `None` if it was new or stopped, and for an
-    /// app that ends, which would repeat its work.
-    pub fn version_before_migration(&self, app: &AppId) -> Option<SpecVersion> {
+    /// The version that an instance gets if it starts outside of a deployment. While the app waits for a migration, that is the
+    /// one that it runs or ran. `None` then if it was new or stopped, and for an app that ends, which would repeat its work.
+    pub fn startable_version(&self, app: &AppId) -> Option<SpecVersion> {
+        let row = self.apps.get(app)?;
+        if row.awaited_migrations.is_empty() {
+            return Some(row.version);
+        }
         let old = self.app_instances(app).filter(|row| row.goal == Goal::Running && self.is_outdated(row));
-        let version = old.map(|row| row.version).max().or(self.apps.get(app)?.last_good)?;
+        let version = old.map(|row| row.version).max().or(row.last_good)?;
         let spec = &self.versions.get(&(app.clone(), version))?.spec;
         (spec.instances > 0 && spec.completion.is_none()).then_some(version)
     }
 
     /// The migrations that `spec` needs, also through other apps, and that have not succeeded.
-    pub fn missing_migrations<'a>(&'a self, app: &AppId, spec: &RunSpec) -> Vec<&'a AppVersion> {
+    pub fn missing_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         let row = self.apps.get(app);
         if row.is_some_and(|row| self.has_worked(row, spec)) {
             return Vec::new();
         }
-        let mut needed: BTreeSet<&AppId> = BTreeSet::new();
+        let (mut needed, mut visited): (BTreeSet<&AppId>, BTreeSet<(&String, bool)>) = Default::default();
         let mut next = vec![(app, spec)];
         while let Some((dependent, spec)) = next.pop() {
-            for (_, other) in self.direct_dependencies(dependent, spec) {
-                if needed.insert(other) {
-                    next.extend(self.current(other).map(|current| (other, &current.spec)));
+            for id in self.dependency_ids(dependent, spec) {
+                // A dependency with a timeout only has to start, for which it needs its own migrations.
+                let must_succeed = !spec.lifecycle.dependency_timeouts.contains_key(id);
+                if !visited.insert((id, must_succeed)) {
+                    continue;
                 }
+                needed.extend(self.apps_named_by(id).filter(|_| must_succeed));
+                next.extend(
+                    self.apps_named_by(id).filter_map(|other| Some((other, &self.current(other)?.spec))),
+                );
             }
         }
         let is_missing = |it: &&AppVersion| {
@@ -66,10 +76,12 @@ impl ClusterState {
         needed.into_iter().filter_map(|app| self.current(app)).filter(is_missing).collect()
     }
 
-    /// Whether it is the app's last good definition, as after a cancelled restart.
+    /// Whether it is the app's last good definition, as after a cancelled restart, or its instances were ready with it.
     fn has_worked(&self, app: &AppRow, spec: &RunSpec) -> bool {
+        let is_same = |other: &AppVersion| spec.diff(&other.spec) != SpecChange::Replace;
         let good = app.last_good.and_then(|good| self.versions.get(&(app.id.clone(), good)));
-        good.is_some_and(|good| spec.diff(&good.spec) != SpecChange::Replace)
+        good.is_some_and(|good| is_same(good))
+            || (self.current(&app.id).is_some_and(is_same) && self.was_new_instance_ready(&app.id))
     }
 
     /// Whether a migration has gone back since `app` got its definition. Its run then says nothing about that definition.

@@ -48,12 +48,21 @@ impl ClusterState {
         app: &'a AppId,
         spec: &'a RunSpec,
     ) -> impl Iterator<Item = (&'a String, &'a AppId)> {
+        self.dependency_ids(app, spec).flat_map(|id| self.apps_named_by(id).map(move |other| (id, other)))
+    }
+
+    pub(super) fn dependency_ids<'a>(
+        &'a self,
+        app: &'a AppId,
+        spec: &'a RunSpec,
+    ) -> impl Iterator<Item = &'a String> {
         let groups = enclosing_groups(app.as_str()).chain([ROOT_GROUP]).filter_map(|id| self.groups.get(id));
-        let ids = spec.dependencies.iter().chain(groups.flat_map(|group| &group.dependencies));
-        ids.flat_map(|id| {
-            let apps = self.apps.key(id.as_str()).into_iter().chain(self.apps_in_group(id));
-            apps.map(move |other| (id, other))
-        })
+        spec.dependencies.iter().chain(groups.flat_map(|group| &group.dependencies))
+    }
+
+    /// The app with this id, or those of the group.
+    pub(super) fn apps_named_by<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a AppId> {
+        self.apps.key(id).into_iter().chain(self.apps_in_group(id))
     }
 
     /// A sentence without its subject.

@@ -12,7 +12,7 @@ use self::key_users::KeyUsers;
 use super::{Controller, ControllerError, LeaderStore};
 use platformd_base::env::random_uuid;
 use platformd_core::domain::{AppId, DeploymentId};
-use platformd_core::planner::{changed_keys, update_keys};
+use platformd_core::planner::{can_update_keys, changed_keys, update_keys};
 use platformd_core::state::Command;
 
 /// Changes that follow each other within this time are deployed together.
@@ -56,9 +56,8 @@ impl ConfigKeys {
                 self.outdated.insert(app.clone(), earlier.unwrap_or((index, noticed_at)));
             }
         }
-        // Apps with a running deployment wait. The end of that deployment starts another pass.
-        let is_idle = |app: &AppId| view.app_deployments(app).next().is_none();
-        let idle = || self.outdated.iter().filter(|(app, _)| is_idle(app));
+        // For the others, the end of their wait starts another pass.
+        let idle = || self.outdated.iter().filter(|(app, _)| can_update_keys(&view, app));
         let settled = idle().filter(|(_, (_, noticed_at))| noticed_at.elapsed() >= SETTLE_TIME);
         // Each deployment has a later version than the one before.
         let start = |(millis, (app, _)): (u64, (&AppId, _))| {

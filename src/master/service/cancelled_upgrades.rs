@@ -2,6 +2,7 @@
 
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecVersion};
+use platformd_core::planner::releases::undo_waiting_upgrade;
 use platformd_core::planner::{Edit, TargetApp, renew_app};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -39,6 +40,11 @@ pub(super) fn resume(
             let is_needed = deployment_of(app).is_none_or(|id| deployment_of(&migration.app) == Some(id));
             if is_needed && authorization::app(access, state, &migration.app).is_ok() {
                 wait_for(state, app, migration, targets)?;
+            } else if is_needed && state.awaited_migrations(app).any(|it| *it == migration.app) {
+                return Err(ServiceError::Invalid(format!(
+                    "this would start the new version of {app}, but a migration that you may not change has not succeeded; \
+                     ask an admin to deploy both again, or go back with 'platformd rollback {app}'"
+                )));
             }
         }
     }
@@ -56,6 +62,22 @@ pub(super) fn waiting_for<'a>(
         let missing = state.current(app).map(|current| state.missing_migrations(app, &current.spec));
         missing.is_some_and(|missing| missing.iter().any(|it| it.app == *migration))
     })
+}
+
+/// The edit that undoes a deployment's change of an app, if the version `before` it has not run for lack of a migration, or is
+/// that migration. Restoring that version would take the work for done.
+pub(super) fn undo_further(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
+    let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
+    let (config, last_good) = (config_of(before), state.apps.get(app)?.last_good);
+    let has_run = last_good.and_then(config_of) == config
+        || state.app_instances(app).any(|row| state.config_of(row) == config);
+    if has_run || state.level() < Level::V0_4 {
+        return None;
+    }
+    if state.awaits_migration(app) {
+        return undo_waiting_upgrade(state, app).or(Some(last_good.map_or(Edit::Scale(0), Edit::Rollback)));
+    }
+    state.current(app).filter(|current| current.is_migration()).and_then(|_| undo_waiting_upgrade(state, app))
 }
 
 /// An earlier version does not need the migration.

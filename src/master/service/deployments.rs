@@ -1,12 +1,13 @@
 //! Cancels, promotes and pauses deployments.
 
+use super::cancelled_upgrades::undo_further;
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::Edits;
 use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization};
 use platformd_core::domain::{DeploymentId, Timestamp};
 use platformd_core::planner;
-use platformd_core::state::{ClusterState, Command, DeploymentRow, Refusal};
+use platformd_core::state::{AppChangeRecord, ClusterState, Command, DeploymentRow, Refusal};
 
 impl ClusterService {
     /// Starts a deployment that restores the apps as they were before deployment `id`. With `force`, ends the
@@ -104,8 +105,11 @@ impl ClusterService {
 
 /// Restores apps and groups that the deployment changed and removes those that it created. Keeps later changes of groups.
 fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
-    let edit = |before: Option<_>| before.map_or(Edit::Remove, Edit::Rollback);
-    let apps = row.changes.iter().map(|change| (change.app.clone(), edit(change.before))).collect();
+    let edit = |change: &AppChangeRecord| match change.before {
+        Some(before) => undo_further(state, &change.app, before).unwrap_or(Edit::Rollback(before)),
+        None => Edit::Remove,
+    };
+    let apps = row.changes.iter().map(|change| (change.app.clone(), edit(change))).collect();
     let changed = state.group_versions.get(&row.version).into_iter().flat_map(|row| &row.groups);
     let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
     let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());

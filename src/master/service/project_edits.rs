@@ -105,15 +105,14 @@ fn start(state: &ClusterState, project: &AppId) -> Edits {
     for member in members.filter(|member| is_stopped(&member.spec)) {
         let app = &member.app;
         // Refusing the request would leave the whole project stopped.
-        let is_undone = |it: &&AppId| state.has_app_finished(it) || state.is_migration_behind(it, app);
-        if let Some(migration) = state.awaited_migrations(app).find(is_undone) {
-            let name = if is_in_group(migration.as_str(), project.as_str()) {
-                migration.as_str()
-            } else {
-                "of another group"
-            };
-            let note =
-                format!("{app} stays stopped, since its migration {name} was rolled back; deploy both again");
+        if let Some(migration) =
+            state.awaited_migrations(app).find(|it| !runs_at_start(state, project, it, app))
+        {
+            let is_own = is_in_group(migration.as_str(), project.as_str());
+            let name = if is_own { migration.as_str() } else { "in another group" };
+            let note = format!(
+                "{app} stays stopped, since its migration {name} has not succeeded; deploy both again"
+            );
             edits.notes.push((app.clone(), note));
         } else if let Some(earlier) = spec_before_stop(state, app) {
             edits
@@ -126,6 +125,14 @@ fn start(state: &ClusterState, project: &AppId) -> Edits {
         }
     }
     edits
+}
+
+/// Whether the start of the project runs the version of a migration that `app` waits for, or that is under way.
+fn runs_at_start(state: &ClusterState, project: &AppId, migration: &AppId, app: &AppId) -> bool {
+    let is_started = is_in_group(migration.as_str(), project.as_str())
+        && (spec_before_stop(state, migration).is_some()
+            || state.app_instances(migration).any(|row| row.has_failed));
+    (is_started || state.is_migration_under_way(migration)) && !state.is_migration_behind(migration, app)
 }
 
 fn roll_back(

@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 
 use super::instances::upgrade_pending;
-use crate::domain::{ActionKind, AppId, AppVersion, Level, Plan};
-use crate::state::ClusterState;
+use crate::domain::{ActionKind, AppId, AppVersion, Level};
+use crate::state::{ClusterState, StartDeployment};
 
-/// Lets the apps of a plan wait for its migrations.
-pub(super) fn record(state: &mut ClusterState, plan: &Plan) {
-    let actions = plan.steps.iter().flat_map(|step| &step.actions);
+/// Lets the apps of a deployment wait for its migrations. Those that a rollback restores have done their work before.
+pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
+    if start.is_rollback || state.level() < Level::V0_4 {
+        return;
+    }
+    let actions = start.plan.steps.iter().flat_map(|step| &step.actions);
     let changed = actions.filter(|it| matches!(it.kind, ActionKind::Scale | ActionKind::Restart));
-    let versions: Vec<&AppVersion> =
-        changed.filter_map(|it| state.current(&it.app)).filter(|it| it.spec.instances > 0).collect();
-    let migrations: BTreeSet<&AppId> =
-        versions.iter().filter(|it| it.is_migration()).map(|it| &it.app).collect();
-    if migrations.is_empty() || state.level() < Level::V0_4 {
+    let versions: Vec<&AppVersion> = changed.filter_map(|it| state.current(&it.app)).collect();
+    let running = versions.iter().filter(|it| it.is_migration() && it.spec.instances > 0);
+    let migrations: BTreeSet<&AppId> = running.map(|it| &it.app).collect();
+    if migrations.is_empty() {
         return;
     }
     let mut waits: Vec<(AppId, AppId)> = Vec::new();

@@ -46,7 +46,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
-    awaited_migrations::record(state, &start.plan);
+    awaited_migrations::record(state, start);
     for change in &changes {
         upgrade_pending(state, &change.app);
     }
@@ -249,7 +249,8 @@ fn record_change(
     let (app, version) = (change.app.clone(), start.version);
     project_volumes::record_use(state, &app);
     let kind = kind_of(state.current(&app), change.content.as_deref());
-    let is_going_back = change.same_as.is_some() && matches!(kind, AppEventKind::Updated);
+    let is_going_back =
+        (start.is_rollback || change.same_as.is_some()) && matches!(kind, AppEventKind::Updated);
     let was_migration = state.current(&app).is_some_and(AppVersion::is_migration);
     let event = AppEvent {
         app: app.clone(),

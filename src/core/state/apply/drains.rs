@@ -92,11 +92,11 @@ pub(super) fn return_to_service(state: &mut ClusterState, ids: &[InstanceId], re
             continue;
         }
         let now = state.now;
-        let current = state.instances.get(id).and_then(|row| Some(state.apps.get(&row.app)?.version));
+        let version = state.instances.get(id).and_then(|row| state.startable_version(&row.app));
         let Some(row) = state.instances.get_mut(id) else { continue };
         if row.is_detached() {
             (row.expunged, row.pending_since) = (false, now);
-            row.version = current.unwrap_or(row.version);
+            row.version = version.unwrap_or(row.version);
         }
         row.goal = Goal::Running;
         if let Some(task) = row.task.as_mut() {

@@ -18,7 +18,7 @@ pub(super) fn create(
     let row = state.apps.get(app);
     let found = row.map(|row| row.version);
     let may_be_earlier = || {
-        (state.can_grow_in_canary(app) || state.is_held_by_migration(app))
+        (state.can_grow_in_canary(app) || state.awaits_migration(app))
             && state.versions.contains(&(app.clone(), version))
     };
     let Some(row) = row.filter(|row| row.version == version || may_be_earlier()) else {
@@ -40,8 +40,9 @@ pub(super) fn create(
         }
         insert_pending(state, &app, version, id, record);
     }
-    // A deployment starts an app before its step if its dependencies allow that.
-    if found == Some(version) && state.awaits_migration(&app) && !state.is_held_by_migration(&app) {
+    // The deployment has decided that the app can start, which may be without the beginning of a step.
+    if found == Some(version) && state.awaits_migration(&app) && state.app_deployments(&app).next().is_some()
+    {
         awaited_migrations::release(state, &app);
     }
 }

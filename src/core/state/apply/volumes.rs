@@ -193,7 +193,7 @@ fn detached_instance(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> 
     Some(InstanceRow {
         id: id.clone(),
         app: app.id.clone(),
-        version: app.version,
+        version: state.startable_version(&app.id).unwrap_or(app.version),
         goal: Goal::Decommissioned,
         created_at: state.now,
         pending_since: state.now,

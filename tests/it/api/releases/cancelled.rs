@@ -287,3 +287,37 @@ async fn migration_that_finishes_after_a_cancel_stays_finished() {
     shop.change("restart shop/web", &[]).await;
     assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
 }
+
+#[tokio::test]
+async fn undoing_the_next_release_does_not_take_a_skipped_migration_for_done() {
+    let mut shop = shop_before_migration().await;
+    shop.cancel().await;
+    shop.edit(3, "DB=3");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    let api = shop.api();
+    let deployment = &shop.cluster.state.deployments.values().next().unwrap().id;
+    api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
+    shop.cluster.state = (*api.state()).clone();
+    shop.settle(None);
+    assert_eq!(["migrate", "web"].map(|it| shop.spec(it).image() == Some("web:1")), [true; 2]);
+}
+
+#[tokio::test]
+async fn cancelled_rollback_leaves_no_service_waiting() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "DB=2").await;
+    shop.expect("rollback shop --include db -d", &["exit 0"]).await;
+    shop.cancel().await;
+    assert!(!shop.cluster.state.awaits_migration(&id("web")));
+}
+
+#[tokio::test]
+async fn project_starts_without_a_service_whose_migration_has_not_begun() {
+    let mut shop = shop_before_migration().await;
+    shop.cancel().await;
+    for service in ["web", "db"] {
+        shop.change(&format!("stop shop/{service}"), &[]).await;
+    }
+    shop.change("start shop", &["/shop/web stays stopped"]).await;
+    assert_eq!(["db", "web"].map(|it| shop.live(it).len()), [1, 0]);
+}
