@@ -290,6 +290,9 @@ impl Followed {
                 )
             }
             Outcome::DoesNotStart => format!("{id} does not start: {}", self.problem),
+            Outcome::Cancelled if progress.reason.is_some() => {
+                format!("the deployment of {id} has ended, and {}", progress.reason.unwrap_or_default())
+            }
             Outcome::Cancelled => format!(
                 "the deployment was cancelled, and {id} does not run its current definition; repeat the change to \
                  finish it, or undo it with 'platformd rollback {id}'"

@@ -140,6 +140,9 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         {
             (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
         }
+        if progress.outcome == Outcome::Cancelled && state.is_held_for_good(app) {
+            progress.reason = state.describe_awaited_migration(app);
+        }
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.has_failed_run = state.is_finished_before_failed_run(app);
         let is_late = !progress.instances.is_settled() && details_left > 0;

@@ -23,7 +23,7 @@ pub(super) fn final_failure(state: &ClusterState, app: &AppId) -> Option<String>
     let row = state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?;
     let task = row.task.as_ref()?;
     Some(format!(
-        "its run on {} failed, and is repeated only by the next deploy: {}",
+        "its run on {} failed, and is not repeated by itself: {}",
         task.hostname, task.status.message
     ))
 }
@@ -112,7 +112,9 @@ pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)])
         }
         if instances > 0 && current.spec.instances == 0 {
             let awaited = current.spec.dependencies.iter().filter_map(|id| state.apps.key(id.as_str()));
-            retried.extend(awaited.filter(|app| has_failed(app)).filter_map(|app| state.current(app)));
+            let failed = awaited.filter(|app| has_failed(app)).filter_map(|app| state.current(app));
+            // An earlier definition does not need the migration that has failed.
+            retried.extend(failed.filter(|it| !it.is_migration() || state.awaits_migration(app)));
         }
     }
     // A repeated request follows the attempt that is running.

@@ -6,13 +6,13 @@ use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_
 use crate::domain::group::is_in_group;
 use crate::domain::release::{RollbackRequest, SecretChoice};
 use crate::domain::{ActionKind, AppData, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
-use crate::state::{ClusterState, Release, ReleaseOutcome, StartDeployment};
+use crate::state::{AppRow, ClusterState, Release, ReleaseOutcome, StartDeployment};
 
 /// A larger group has no releases, since each names all of its apps.
 const APPS_MAX: usize = 1_000;
 
-/// What to record for `project` if `start` changes more than numbers: its release, and before the first one what ran
-/// until then, if that worked. `named` are the apps of the request, and `about` has the author's part.
+/// What to record for `project` if `start` changes more than numbers: its release, and before it what ran until then, if
+/// that worked and is no release. `named` are the apps of the request, and `about` has the author's part.
 pub fn new_releases(
     state: &ClusterState,
     project: &AppId,
@@ -52,14 +52,18 @@ pub fn new_releases(
     if release.changed.is_empty() || !(1..=APPS_MAX).contains(&release.apps.len()) {
         return Vec::new();
     }
+    // Other changes may have finished a cancelled release. A rollback would skip it.
+    let is_finished = previous.is_some_and(|it| it.outcome == ReleaseOutcome::Cancelled)
+        && members.iter().all(|row| state.is_last_good(&row.id) || state.works_without_deployment(&row.id));
+    let version_of = |row: &AppRow| row.last_good.filter(|_| !is_finished).unwrap_or(row.version);
     let worked: BTreeMap<AppId, SpecVersion> =
-        members.iter().map(|row| (row.id.clone(), row.last_good.unwrap_or(row.version))).collect();
+        members.iter().map(|row| (row.id.clone(), version_of(row))).collect();
     // An app also lacks a good version if another one has held up its first deployment.
     let works =
         |app: &AppId| state.app_instances(app).any(|row| state.serves(row) && !state.is_outdated(row));
     let have_all_worked = || members.iter().all(|row| row.last_good.is_some() || works(&row.id));
     match worked.values().max() {
-        Some(latest) if previous.is_none() && have_all_worked() => {
+        Some(latest) if is_finished || previous.is_none() && have_all_worked() => {
             vec![Release { at: latest.0, apps: worked, ..Release::default() }, release]
         }
         _ => vec![release],

@@ -43,7 +43,7 @@ pub(super) fn resume(
             } else if is_needed && state.awaited_migrations(app).any(|it| *it == migration.app) {
                 return Err(ServiceError::Invalid(format!(
                     "this would start the new version of {app}, but a migration that you may not change has not succeeded; \
-                     ask an admin to deploy both again, or go back with 'platformd rollback {app}'"
+                     ask an admin to deploy both again"
                 )));
             }
         }
@@ -107,9 +107,11 @@ fn wait_for(
     }
     // Only a request that names a migration starts it, since the user may have cancelled to keep it from running.
     if !state.is_migration_under_way(id) {
+        let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
+        let way_back =
+            if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
         return Err(ServiceError::Invalid(format!(
-            "this would start the new version of {app}, but its migration {id} has not succeeded; deploy both again, \
-             or go back with 'platformd rollback {app}'"
+            "this would start the new version of {app}, but its migration {id} has not succeeded; deploy both again{way_back}"
         )));
     }
     targets.push((id.clone(), Some((migration.spec.clone(), true))));

@@ -199,10 +199,7 @@ fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, String)> {
     if state.app_instances(app).any(InstanceRow::is_counted) {
         return Some((undo_waiting_upgrade(state, app)?, format!("is rolled back, too, {why}")));
     }
-    Some((
-        scale(spec, 0, false),
-        format!("is not started, {why}; after that, 'platformd start {app}' starts it"),
-    ))
+    Some((scale(spec, 0, false), format!("is not started, {why}; deploy both again")))
 }
 
 fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edits, ServiceError> {

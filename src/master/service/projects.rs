@@ -54,8 +54,11 @@ pub(super) fn repeat_steps(
             // It is removed, or runs again anyway.
             Some(_) => continue,
         };
-        changes.retain(|change| change.app != *app);
-        changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
+        // A run that is under way does the same work, and must not be interrupted. The upgrade waits for it.
+        if !state.has_running_migration(app) || state.level() < Level::V0_4 {
+            changes.retain(|change| change.app != *app);
+            changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
+        }
         targets.retain(|(other, _)| other != app);
         targets.push((app.clone(), Some((spec, true))));
     }

@@ -33,6 +33,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     };
     let with_secrets = (!start.secrets.is_empty()).then(|| secrets::set_for_deployment(state, start, record));
     let start = with_secrets.as_ref().unwrap_or(start);
+    keep_working_versions(state, start);
     for id in conflicts {
         let failure = start.failed.as_ref().filter(|(failed, _)| *failed == id);
         let outcome = match failure {
@@ -122,6 +123,18 @@ fn continue_as(
     state.deployments.insert(id.clone(), rest);
     if is_done {
         succeed(state, id, record);
+    }
+}
+
+/// A failure of this deployment returns an app to what runs now, even if the deployment of that was cancelled.
+fn keep_working_versions(state: &mut ClusterState, start: &StartDeployment) {
+    for change in &start.changes {
+        if state.level() >= Level::V0_4
+            && state.works_without_deployment(&change.app)
+            && let Some(row) = state.apps.get_mut(&change.app)
+        {
+            row.last_good = Some(row.version);
+        }
     }
 }
 
@@ -410,8 +423,13 @@ fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Reco
 fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
     let changes = state.deployments.get(id).map(|row| row.changes.clone()).unwrap_or_default();
     for change in changes {
-        // Stopping an app that waits for a migration does not show that its definition works.
-        let is_untried = state.awaits_migration(&change.app);
+        // Stopping a migration, or an app that waits for one, does not show that its definition works.
+        let is_stopped_migration = state.level() >= Level::V0_4
+            && !state.is_last_good(&change.app)
+            && state.current(&change.app).is_some_and(|it| {
+                it.is_migration() && it.spec.instances == 0 && Some(it.last_config_change) != change.after
+            });
+        let is_untried = is_stopped_migration || state.awaits_migration(&change.app);
         let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);
         if !is_untried && let Some(app) = app {
             app.last_good = change.after;

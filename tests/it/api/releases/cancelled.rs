@@ -209,8 +209,9 @@ async fn new_service_waits_for_the_migration_after_a_cancel() {
         shop.run_with(&[("web:2", code)]);
         if code == 1 {
             assert_eq!(shop.started("new"), []);
-            shop.expect("wait shop/new", &["the deployment was cancelled", "exit 6"]).await;
-            shop.expect("restart shop/new -d", &[REFUSAL, "exit 1"]).await;
+            shop.expect("wait shop/new", &[reason, "deploy both again", "exit 6"]).await;
+            let refusal = shop.expect("restart shop/new -d", &[REFUSAL, "exit 1"]).await;
+            assert!(!refusal.contains("rollback"), "it has no earlier version: {refusal}");
             shop.expect("deploy . --dry-run", &["/shop/new: would get new instances"]).await;
             shop.change("deploy .", &[]).await;
         }
@@ -320,4 +321,60 @@ async fn project_starts_without_a_service_whose_migration_has_not_begun() {
     }
     shop.change("start shop", &["/shop/web stays stopped"]).await;
     assert_eq!(["db", "web"].map(|it| shop.live(it).len()), [1, 0]);
+}
+
+#[tokio::test]
+async fn what_works_after_a_cancel_is_what_the_next_release_returns_to() {
+    for (finish, has_failed) in [("deploy .", true), ("restart shop/web", true), ("restart shop/web", false)]
+    {
+        let new = NEW_SERVICE.replace("image: new", "image: 'new:$TAG'");
+        let mut shop = migrating_shop(&new).await;
+        shop.cancel().await;
+        shop.run_with(&[("web:2", 0)]);
+        shop.change(finish, &[]).await;
+
+        shop.begin(3).await;
+        shop.settle(has_failed.then_some("migrate"));
+        if !has_failed {
+            shop.change("rollback shop", &["restores release 3"]).await;
+        }
+        let images = ["migrate", "web", "new"].map(|it| shop.spec(it).image().unwrap().to_owned());
+        assert_eq!(images, ["web:2", "web:2", "new:2"], "{finish}");
+    }
+}
+
+#[tokio::test]
+async fn update_of_a_service_waits_for_the_running_migration_instead_of_repeating_it() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    let (web, migration) = (shop.live("web"), shop.live("migrate"));
+    shop.expect("update shop/web -e X=1 -d", &["exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert_eq!((shop.live("web"), shop.live("migrate")), (web, migration.clone()));
+
+    shop.end(&migration[0], TaskState::Finished, 0);
+    shop.settle(None);
+    assert_eq!(shop.started("migrate"), [migration[0].id.clone()]);
+    assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
+async fn earlier_version_starts_without_repeating_the_failed_migration() {
+    for is_project_restarted in [true, false] {
+        let mut shop = migrating_shop("").await;
+        shop.cancel().await;
+        shop.run_with(&[("web:2", 1)]);
+        if is_project_restarted {
+            shop.change("stop shop", &[]).await;
+            shop.expect("start shop -d", &["exit 0"]).await;
+            assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
+            assert_eq!(shop.spec("migrate").image(), Some("web:1"));
+        } else {
+            shop.change("stop shop/web", &[]).await;
+        }
+        shop.change("rollback shop/web", &[]).await;
+        shop.expect("start shop/web -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&[("web:2", 1)]), [0]);
+        assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 1));
+    }
 }
