@@ -20,6 +20,7 @@ use crate::groups::Group;
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, exit_code};
+use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::DeployResponse;
 use platformd_core::api_types::secrets::SecretList;
 use platformd_core::domain::AppId;
@@ -115,8 +116,9 @@ pub(super) async fn restart(
     group: &Group,
     force: bool,
 ) -> Result<Vec<Change>, ExitError> {
-    for (id, _) in group.members.iter().filter(|(_, it)| it.has_finished()) {
-        print(&format!("{id} has finished, and does not run again; 'platformd restart {id}' runs it\n"))?;
+    for (id, app) in group.members.iter().filter(|(_, it)| it.has_finished()) {
+        let result = if app.summary.status == AppStatus::Failed { "failed" } else { "finished" };
+        print(&format!("{id} has {result}, and does not run again; 'platformd restart {id}' runs it\n"))?;
     }
     let apps: Vec<AppId> = active(group).map(|(id, _)| id.clone()).collect();
     if apps.is_empty() && !group.apps().all(AppWithSummary::has_finished) {

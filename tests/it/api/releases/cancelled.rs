@@ -269,6 +269,7 @@ async fn project_starts_without_a_service_whose_migration_was_rolled_back() {
     let mut shop = migrating_shop(NEW_SERVICE).await;
     assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
     shop.expect("start shop/new -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("restart shop", &["/shop/migrate has failed, and does not run again"]).await;
     shop.change("stop shop", &[]).await;
     shop.change("start shop", &["/shop/new stays stopped"]).await;
     assert_eq!(["db", "web", "new"].map(|it| shop.live(it).len()), [1, 1, 0]);
