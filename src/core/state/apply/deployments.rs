@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{Recorder, awaited_migrations, is_repeated, project_volumes, releases, secrets};
+use super::{Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, secrets};
 use crate::domain::{
-    ActionKind, AppData, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
+    ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
@@ -33,7 +33,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     };
     let with_secrets = (!start.secrets.is_empty()).then(|| secrets::set_for_deployment(state, start, record));
     let start = with_secrets.as_ref().unwrap_or(start);
-    keep_working_versions(state, start);
+    last_good::keep_working_versions(state, start);
     for id in conflicts {
         let failure = start.failed.as_ref().filter(|(failed, _)| *failed == id);
         let outcome = match failure {
@@ -126,35 +126,6 @@ fn continue_as(
     }
 }
 
-/// A failure of this deployment returns an app to what runs now, even if the deployment of that was cancelled.
-fn keep_working_versions(state: &mut ClusterState, start: &StartDeployment) {
-    for change in &start.changes {
-        if state.level() >= Level::V0_4
-            && state.works_without_deployment(&change.app)
-            && let Some(row) = state.apps.get_mut(&change.app)
-        {
-            row.last_good = Some(row.version);
-        }
-    }
-}
-
-/// A new version that was ready may have converted its data, so no later failure may take the app back to the one before.
-fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
-    let steps = (0u32..).zip(&cancelled.plan.steps);
-    for (at, app) in steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app))) {
-        let was_ready = at < cancelled.steps_done || state.was_new_instance_ready(app);
-        let is_writer = state
-            .current(app)
-            .is_some_and(|it| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written));
-        if was_ready
-            && is_writer
-            && let Some(row) = state.apps.get_mut(app)
-        {
-            row.last_good = Some(row.version);
-        }
-    }
-}
-
 /// Ends a deployment if it is running. `replaced_by` is the deployment that takes its place, if any.
 fn end(
     state: &mut ClusterState,
@@ -165,7 +136,7 @@ fn end(
 ) {
     let Some(row) = state.deployments.remove(id) else { return };
     if outcome == DeploymentOutcome::Cancelled && state.level() >= Level::V0_4 {
-        keep_upgraded_writers(state, &row);
+        last_good::keep_upgraded_writers(state, &row);
     }
     let is_upgraded_next =
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
@@ -422,19 +393,7 @@ fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Reco
 
 fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
     let changes = state.deployments.get(id).map(|row| row.changes.clone()).unwrap_or_default();
-    for change in changes {
-        // Stopping a migration, or an app that waits for one, does not show that its definition works.
-        let is_stopped_migration = state.level() >= Level::V0_4
-            && !state.is_last_good(&change.app)
-            && state.current(&change.app).is_some_and(|it| {
-                it.is_migration() && it.spec.instances == 0 && Some(it.last_config_change) != change.after
-            });
-        let is_untried = is_stopped_migration || state.awaits_migration(&change.app);
-        let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);
-        if !is_untried && let Some(app) = app {
-            app.last_good = change.after;
-        }
-    }
+    last_good::record_success(state, &changes);
     end(state, id, DeploymentOutcome::Succeeded, None, record);
 }
 

@@ -14,6 +14,7 @@ mod frameworks;
 mod images;
 mod instances;
 mod jobs;
+mod last_good;
 mod owner;
 mod project_volumes;
 mod recoveries;

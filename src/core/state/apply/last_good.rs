@@ -1,0 +1,49 @@
+//! Records the version to which a failed upgrade of an app returns.
+
+use crate::domain::{AppData, Level};
+use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment};
+
+pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
+    for change in changes {
+        // Stopping a migration, or an app that waits for one, does not show that its definition works.
+        let is_stopped_migration = state.level() >= Level::V0_4
+            && !state.is_last_good(&change.app)
+            && state.current(&change.app).is_some_and(|it| {
+                it.is_migration() && it.spec.instances == 0 && Some(it.last_config_change) != change.after
+            });
+        let is_untried = is_stopped_migration || state.awaits_migration(&change.app);
+        let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);
+        if !is_untried && let Some(app) = app {
+            app.last_good = change.after;
+        }
+    }
+}
+
+/// A failure of this deployment returns an app to what runs now, even if the deployment of that was cancelled.
+pub(super) fn keep_working_versions(state: &mut ClusterState, start: &StartDeployment) {
+    for change in &start.changes {
+        if state.level() >= Level::V0_4
+            && state.works_without_deployment(&change.app)
+            && let Some(row) = state.apps.get_mut(&change.app)
+        {
+            row.last_good = Some(row.version);
+        }
+    }
+}
+
+/// A new version that was ready may have converted its data, so no later failure may take the app back to the one before.
+pub(super) fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
+    let steps = (0u32..).zip(&cancelled.plan.steps);
+    for (at, app) in steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app))) {
+        let was_ready = at < cancelled.steps_done || state.was_new_instance_ready(app);
+        let is_writer = state
+            .current(app)
+            .is_some_and(|it| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written));
+        if was_ready
+            && is_writer
+            && let Some(row) = state.apps.get_mut(app)
+        {
+            row.last_good = Some(row.version);
+        }
+    }
+}
