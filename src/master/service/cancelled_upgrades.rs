@@ -39,6 +39,11 @@ pub(super) fn resume(
             // If the app's running deployment does without the migration, so does the one that replaces it.
             let is_needed = deployment_of(app).is_none_or(|id| deployment_of(&migration.app) == Some(id));
             if is_needed && authorization::app(access, state, &migration.app).is_ok() {
+                // An update would repeat the earlier version, which does not do the missing work.
+                let is_named = edits.iter().any(|(other, _)| *other == migration.app);
+                if !is_named && state.is_migration_behind(&migration.app, app) {
+                    return Err(refusal(state, app, &migration.app));
+                }
                 wait_for(state, app, migration, targets)?;
             } else if is_needed && state.awaited_migrations(app).any(|it| *it == migration.app) {
                 return Err(ServiceError::Invalid(format!(
@@ -107,13 +112,17 @@ fn wait_for(
     }
     // Only a request that names a migration starts it, since the user may have cancelled to keep it from running.
     if !state.is_migration_under_way(id) {
-        let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
-        let way_back =
-            if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
-        return Err(ServiceError::Invalid(format!(
-            "this would start the new version of {app}, but its migration {id} has not succeeded; deploy both again{way_back}"
-        )));
+        return Err(refusal(state, app, id));
     }
     targets.push((id.clone(), Some((migration.spec.clone(), true))));
     Ok(())
+}
+
+fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
+    let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
+    let way_back =
+        if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
+    ServiceError::Invalid(format!(
+        "this would start the new version of {app}, but its migration {migration} has not succeeded; deploy both again{way_back}"
+    ))
 }

@@ -74,7 +74,9 @@ async fn starts_no_new_version_after_the_migration_alone_was_rolled_back_automat
     assert_eq!(shop.spec("migrate").image(), Some("web:1"));
     shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
     shop.change("restart shop/migrate", &[]).await;
-    shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
+    for command in ["restart shop/web -d", "update shop/web -e X=1 -d"] {
+        shop.expect(command, &[REFUSAL, "exit 1"]).await;
+    }
     shop.change("deploy .", &[]).await;
     assert_eq!(["migrate", "web"].map(|it| shop.spec(it).image() == Some("web:2")), [true; 2]);
     assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
