@@ -10,7 +10,7 @@ use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion};
 
 impl ClusterState {
     pub fn awaited_migrations(&self, app: &AppId) -> impl Iterator<Item = &AppId> {
-        self.apps.get(app).into_iter().flat_map(|row| &row.awaited_migrations)
+        self.apps.get(app).into_iter().flat_map(|row| row.awaited_migrations.keys())
     }
 
     pub fn awaits_migration(&self, app: &AppId) -> bool {
@@ -65,7 +65,7 @@ impl ClusterState {
         }
         let is_missing = |it: &&AppVersion| {
             // Stopping a migration does not do its work.
-            let is_awaited = row.is_some_and(|row| row.awaited_migrations.contains(&it.app));
+            let is_awaited = row.is_some_and(|row| row.awaited_migrations.contains_key(&it.app));
             let is_unfinished = it.spec.instances > 0 && !self.has_app_finished(&it.app);
             it.is_migration()
                 && (is_awaited
@@ -87,8 +87,10 @@ impl ClusterState {
     /// Whether a migration has gone back since `app` got its definition. Its run then says nothing about that definition.
     pub fn is_migration_behind(&self, migration: &AppId, app: &AppId) -> bool {
         let Some((current, dependent)) = self.current(migration).zip(self.current(app)) else { return false };
-        let earlier =
-            self.app_versions(migration).take_while(|(version, _)| *version <= dependent.last_config_change);
+        // An update of a stopped app does not change what it waits for.
+        let awaited = self.apps.get(app).and_then(|row| row.awaited_migrations.get(migration).copied());
+        let since = awaited.unwrap_or(dependent.last_config_change);
+        let earlier = self.app_versions(migration).take_while(|(version, _)| *version <= since);
         let is_same: Vec<bool> =
             earlier.map(|(_, it)| current.spec.diff(&it.spec) != SpecChange::Replace).collect();
         is_same.last() == Some(&false) && is_same.contains(&true)

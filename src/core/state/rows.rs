@@ -3,7 +3,7 @@
 //! Field docs name the command that writes the field. Rows are stored in snapshots, so new fields need a
 //! default (docs/internals/state-machine.md).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -182,10 +182,11 @@ pub struct AppRow {
     /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmigrated_data: bool,
-    /// Migrations that must succeed before the current definition starts (`StartDeployment`, `FinishStep`,
+    /// Migrations that must succeed before the current definition starts, each with the version at which
+    /// the wait began (`StartDeployment`, `FinishStep`,
     /// `RecordStatuses`).
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub awaited_migrations: BTreeSet<AppId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub awaited_migrations: BTreeMap<AppId, SpecVersion>,
 }
 
 /// Backoff of one app after failures.

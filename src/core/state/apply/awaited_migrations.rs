@@ -27,7 +27,7 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     }
     for (app, migration) in waits {
         if let Some(row) = state.apps.get_mut(&app) {
-            row.awaited_migrations.insert(migration);
+            row.awaited_migrations.insert(migration, start.version);
         }
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn release_dependents(state: &mut ClusterState, migration: &AppId) {
     if is_migration && !state.has_app_finished(migration) {
         return;
     }
-    let waiting = state.apps.values().filter(|row| row.awaited_migrations.contains(migration));
+    let waiting = state.apps.values().filter(|row| row.awaited_migrations.contains_key(migration));
     let released = waiting.filter(|row| !is_migration || !state.is_migration_behind(migration, &row.id));
     for app in released.map(|row| row.id.clone()).collect::<Vec<AppId>>() {
         if let Some(row) = state.apps.get_mut(&app) {

@@ -1,6 +1,6 @@
 //! Applies commands about deployments and versions of apps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -277,7 +277,7 @@ fn record_change(
             autoscaling: None,
             has_failed_run: false,
             has_unmigrated_data: false,
-            awaited_migrations: BTreeSet::new(),
+            awaited_migrations: BTreeMap::new(),
         });
         row.version = version;
         row.deployment = Some(start.id.clone());
