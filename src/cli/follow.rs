@@ -197,8 +197,9 @@ async fn follow_all(
         && let Some(failed) = followed.iter().find(|it| it.progress.has_failed_run)
     {
         let id = &failed.change.app;
-        let text =
-            format!("{id} was rolled back before it had succeeded; 'platformd explain {id}' says what to do");
+        let text = format!(
+            "{id} was rolled back or stopped before it had succeeded; 'platformd explain {id}' says what to do"
+        );
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;

@@ -247,6 +247,9 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
+        if !is_same && spec.instances == 0 && source.spec.instances > 0 && !spec.is_migration() {
+            self.notes.push((app.clone(), format!("{app} stays stopped; 'platformd start {app}' starts it")));
+        }
         if !is_same || state.app_deployments(app).next().is_some() {
             self.edits.push((app.clone(), Edit::Restore { spec: Box::new(spec), version }));
         }

@@ -110,9 +110,11 @@ impl ClusterState {
             && !self.awaited_migrations(app).all(|it| self.is_migration_under_way(it))
     }
 
-    /// Why a held app does not start its definition, and what follows.
+    /// Why an app without a deployment does not start its definition, and what follows.
     pub fn describe_awaited_migration(&self, app: &AppId) -> Option<String> {
-        let current = self.current(app).filter(|_| self.is_held_by_migration(app))?;
+        let current = self
+            .current(app)
+            .filter(|_| self.awaits_migration(app) && self.app_deployments(app).next().is_none())?;
         // A chain may lead out of the reader's scope.
         let is_known = |it: &&AppId| {
             current.spec.dependencies.contains(it.as_str())
@@ -121,7 +123,11 @@ impl ClusterState {
         let known = self.awaited_migrations(app).find(is_known);
         let migration =
             known.map_or_else(|| "a migration that it needs".to_owned(), |it| format!("its migration {it}"));
-        let next = if self.is_held_for_good(app) { "deploy both again" } else { "that is under way" };
+        let next = if self.awaited_migrations(app).all(|it| self.is_migration_under_way(it)) {
+            "that is under way"
+        } else {
+            "deploy both again"
+        };
         Some(format!("its current definition does not start while {migration} has not succeeded; {next}"))
     }
 }

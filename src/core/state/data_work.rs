@@ -33,6 +33,12 @@ impl ClusterState {
         self.has_failed_last_run(app) && self.app_instances(app).any(is_finished)
     }
 
+    /// Whether a migration's last run has failed or was aborted, although it looks finished or stopped.
+    pub fn has_hidden_failed_run(&self, app: &AppId) -> bool {
+        let is_stopped = self.current(app).is_some_and(|current| current.spec.instances == 0);
+        self.is_finished_before_failed_run(app) || (is_stopped && self.has_failed_last_run(app))
+    }
+
     /// Whether the app is a migration, and a task of its current configuration is live.
     pub fn has_running_migration(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)

@@ -194,6 +194,11 @@ pub(super) fn plan(
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
         let warning = current.and_then(|it| spec.data()?.scaling_warning(it.spec.instances, spec.instances));
         planned.warnings.extend(warning.map(|warning| (app.clone(), format!("{app}: {warning}"))));
+        if matches!(edit, Edit::Scale(0) | Edit::Restart) && state.has_running_migration(app) {
+            planned
+                .warnings
+                .push((app.clone(), format!("{app} is running, and is stopped before it has finished")));
+        }
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
             continue;

@@ -76,7 +76,7 @@ pub(super) fn edits(
     }
     match edit {
         ProjectEdit::Stop => Ok(stop(state, id)),
-        ProjectEdit::Start => Ok(start(state, id)),
+        ProjectEdit::Start => start(state, id),
         ProjectEdit::Rollback(request) => roll_back(state, id, request),
         ProjectEdit::RollbackApp(version) => roll_back_app(state, caller, id, *version),
         ProjectEdit::Delete => delete(state, caller, id),
@@ -99,8 +99,10 @@ fn stop(state: &ClusterState, project: &AppId) -> Edits {
     Edits::of_apps(state, active.map(|member| (member.app.clone(), scale(&member.spec, 0, false))).collect())
 }
 
-fn start(state: &ClusterState, project: &AppId) -> Edits {
-    let mut edits = Edits::default();
+/// # Errors
+/// If every app that would start lacks its migration.
+fn start(state: &ClusterState, project: &AppId) -> Result<Edits, ServiceError> {
+    let (mut edits, mut refusal) = (Edits::default(), None);
     let members = state.apps_in_group(project.as_str()).filter_map(|app| state.current(app));
     for member in members.filter(|member| is_stopped(&member.spec)) {
         let app = &member.app;
@@ -113,6 +115,7 @@ fn start(state: &ClusterState, project: &AppId) -> Edits {
             let note = format!(
                 "{app} stays stopped, since its migration {name} has not succeeded; deploy both again"
             );
+            refusal.get_or_insert_with(|| ServiceError::Invalid(note.clone()));
             edits.notes.push((app.clone(), note));
         } else if let Some(earlier) = spec_before_stop(state, app) {
             edits
@@ -124,7 +127,7 @@ fn start(state: &ClusterState, project: &AppId) -> Edits {
             edits.notes.push((app.clone(), note));
         }
     }
-    edits
+    refusal.filter(|_| edits.apps.is_empty()).map_or(Ok(edits), Err)
 }
 
 /// Whether the start of the project runs the version of a migration that `app` waits for, or that is under way.

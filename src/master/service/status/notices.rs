@@ -152,7 +152,7 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
         let subject = Subject::App(app.to_string());
         if notices.len() < NOTICES_MAX
             && notices.iter().all(|notice| notice.subject.as_ref() != Some(&subject))
-            && state.is_finished_before_failed_run(app)
+            && state.has_hidden_failed_run(app)
         {
             let message = "its last run failed or was aborted; check the data that it may have changed before the next deploy";
             notices.push(Problem::new(ProblemCode::UpgradeRolledBack, subject, message.to_owned()));

@@ -254,7 +254,18 @@ async fn stopped_service_starts_after_its_migration_or_its_rollback() {
 #[tokio::test]
 async fn project_that_was_stopped_during_its_migration_starts_with_it() {
     let mut shop = migrating_shop("").await;
-    shop.change("stop shop --force", &[]).await;
+    let warning = "/shop/migrate is running, and is stopped before it has finished";
+    let abort = |shop: &mut Shop| {
+        for service in ["web", "migrate"] {
+            (0..10).for_each(|_| shop.step());
+            shop.end(&shop.live(service)[0], TaskState::Killed, 143);
+        }
+        shop.settle(None);
+    };
+    let text = shop.follow("stop shop --force", abort).await;
+    assert!(text.contains(warning) && text.ends_with("exit 0"), "{text}");
+    shop.expect("wait shop/migrate", &["stopped before it had succeeded", "exit 6"]).await;
+    shop.expect("status shop", &["its last run failed or was aborted"]).await;
     shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
     shop.expect("start shop -d", &["exit 0"]).await;
     while shop.live("migrate").is_empty() {
@@ -324,6 +335,11 @@ async fn project_starts_without_a_service_whose_migration_has_not_begun() {
     }
     shop.change("start shop", &["/shop/web stays stopped"]).await;
     assert_eq!(["db", "web"].map(|it| shop.live(it).len()), [1, 0]);
+    shop.expect("start shop -d", &[REFUSAL, "exit 1"]).await;
+    shop.expect("explain shop/web", &[REFUSAL]).await;
+    shop.change("rollback shop", &["/shop/web stays stopped; 'platformd start /shop/web'"]).await;
+    shop.change("start shop/web", &[]).await;
+    assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 1));
 }
 
 #[tokio::test]
@@ -380,4 +396,28 @@ async fn earlier_version_starts_without_repeating_the_failed_migration() {
         assert_eq!(shop.run_with(&[("web:2", 1)]), [0]);
         assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 1));
     }
+}
+
+#[tokio::test]
+async fn earlier_migration_does_not_count_for_an_updated_service() {
+    let mut shop = migrating_shop(NEW_SERVICE).await;
+    shop.run_with(&[("web:2", 1)]);
+    shop.change("update shop/new -e X=1", &[]).await;
+    shop.change("restart shop/migrate", &[]).await;
+    for command in ["start shop -d", "start shop/new -d"] {
+        shop.expect(command, &[REFUSAL, "exit 1"]).await;
+    }
+    shop.release(2, "").await;
+    assert_eq!(shop.live("new").len(), 1);
+}
+
+#[tokio::test]
+async fn update_does_not_start_a_service_after_the_files_before_it_were_deployed() {
+    let mut shop = migrating_shop(NEW_SERVICE).await;
+    shop.cancel().await;
+    shop.run_with(&[("web:2", 1)]);
+    shop.add_services("");
+    shop.release(1, "").await;
+    shop.expect("update shop/new -e X=1 -d", &[REFUSAL, "exit 1"]).await;
+    assert_eq!(shop.started("new"), []);
 }
