@@ -131,12 +131,12 @@ fn retrying_run(state: &ClusterState, job: &JobRow, now: Timestamp) -> Option<(S
 pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let notice = |ended: &EndedDeployment| {
         let DeploymentOutcome::Failed { reason } = &ended.outcome else { return None };
-        let (app, id) = (&ended.deployment.changes.first()?.app, ended.replaced_by.as_ref()?);
+        let id = ended.replaced_by.as_ref()?;
         let has_ended = || state.ended_deployments.values().map(|it| &it.deployment).find(|it| it.id == *id);
         let rollback = state.deployments.get(id).map(|row| &**row).or_else(has_ended)?;
         // A migration without an earlier version ends its deployment, and is then listed as failing.
-        if state.restored_apps(rollback).next().is_none()
-            || state.current(app)?.last_config_change > rollback.version
+        let app = state.restored_apps(rollback).next()?;
+        if state.current(app)?.last_config_change > rollback.version
             || now.since(ended.at) > FAILURE_SHOWN_FOR
         {
             return None;

@@ -388,6 +388,7 @@ async fn earlier_version_starts_without_repeating_the_failed_migration() {
             shop.expect("start shop -d", &["exit 0"]).await;
             assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
             assert_eq!(shop.spec("migrate").image(), Some("web:1"));
+            shop.expect("status shop", &["migrate: its upgrade was rolled back"]).await;
         } else {
             shop.change("stop shop/web", &[]).await;
         }
