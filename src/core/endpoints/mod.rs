@@ -196,6 +196,7 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
         let task = row.task.as_ref().filter(|_| row.may_take_traffic())?;
         Some((task.attempt, row.is_ready()))
     };
+    let drain_index = |row: &InstanceRow| Some(row.task.as_ref()?.drain.as_ref()?.index);
     let apps = new.apps.changes_since(&old.apps).into_iter();
     let routing = |row: &AppRow| (row.version, row.rollout.as_ref().map(|it| (it.phase, it.traffic.clone())));
     let updated =
@@ -219,7 +220,10 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
     }
     for change in new.instances.changes_since(&old.instances) {
         let (before, after) = (change.before, change.after);
-        if before.and_then(|row| relevant(row)) != after.and_then(|row| relevant(row))
+        // A drain waits for a later table, even if the instance became ready too recently to be in an earlier one.
+        let drain = after.and_then(|row| drain_index(row));
+        let has_new_drain = drain.is_some() && drain != before.and_then(|row| drain_index(row));
+        if (has_new_drain || before.and_then(|row| relevant(row)) != after.and_then(|row| relevant(row)))
             && let Some(row) = after.or(before)
             && !changed.contains(&row.app)
         {

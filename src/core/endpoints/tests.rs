@@ -50,6 +50,19 @@ fn web(count: u32) -> crate::testkit::AppBuilder {
 }
 
 #[test]
+fn reports_a_drain_of_an_instance_that_no_table_has_had() {
+    let mut cluster = TestCluster::default();
+    cluster.record(vec![an_agent("a1").with_proxy().register()]);
+    cluster.put(&web(0));
+    let before = cluster.state.clone();
+    let instance = cluster.run_one("/web");
+    let tasks = vec![cluster.row(&instance).task.clone().unwrap().id];
+    cluster.record(vec![Command::StopTasks { tasks, reason: "test".into() }]);
+    assert!(cluster.row(&instance).task.as_ref().unwrap().drain.is_some());
+    assert!(RoutingTable::of(&before).update(&before, &cluster.state), "the drain waits for a later table");
+}
+
+#[test]
 fn routes_to_ready_instances() {
     let mut cluster = TestCluster::with_agents(2);
     cluster.put(&web(0));
