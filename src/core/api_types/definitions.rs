@@ -164,7 +164,7 @@ pub struct VersionList {
 #[serde(rename_all = "camelCase")]
 pub struct VersionOutcome {
     pub version: String,
-    /// Whether its deployment is known to have failed or to have been cancelled.
+    /// Whether its deployment is known to have failed or to have been cancelled, or it was replaced before its migration succeeded.
     pub is_unsuccessful: bool,
     /// Whether its instances get other values of secrets than those of the current version.
     #[serde(default)]

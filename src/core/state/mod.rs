@@ -53,6 +53,7 @@ mod starting_dependencies;
 mod stored_images;
 pub mod table;
 mod tokens;
+mod unmigrated_versions;
 mod volume_backups;
 mod volume_moves;
 mod volumes;

@@ -182,11 +182,14 @@ pub struct AppRow {
     /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmigrated_data: bool,
-    /// Migrations that must succeed before the current definition starts, each with the version at which
-    /// the wait began (`StartDeployment`, `FinishStep`,
-    /// `RecordStatuses`).
+    /// Migrations that must succeed before the current definition starts, each with the version at which the wait began
+    /// (`StartDeployment`, `FinishStep`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_migrations: BTreeMap<AppId, SpecVersion>,
+    /// Stored versions that were replaced while they waited for a migration, or were one that has not succeeded, each with its
+    /// `awaited_migrations` (`StartDeployment`, `RecordStatuses`).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unmigrated_versions: BTreeMap<SpecVersion, BTreeMap<AppId, SpecVersion>>,
 }
 
 /// Backoff of one app after failures.

@@ -232,6 +232,7 @@ fn record_change(
 ) -> AppChangeRecord {
     let (app, version) = (change.app.clone(), start.version);
     project_volumes::record_use(state, &app);
+    awaited_migrations::record_replaced(state, &app);
     let kind = kind_of(state.current(&app), change.content.as_deref());
     let is_going_back =
         (start.is_rollback || change.same_as.is_some()) && matches!(kind, AppEventKind::Updated);
@@ -278,6 +279,7 @@ fn record_change(
             has_failed_run: false,
             has_unmigrated_data: false,
             awaited_migrations: BTreeMap::new(),
+            unmigrated_versions: BTreeMap::new(),
         });
         row.version = version;
         row.deployment = Some(start.id.clone());
