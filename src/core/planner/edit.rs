@@ -43,6 +43,19 @@ pub enum Edit {
     Remove,
 }
 
+impl Edit {
+    /// The stored version to which it returns.
+    pub fn restored_version(&self) -> Option<SpecVersion> {
+        match self {
+            Self::Rollback(version)
+            | Self::Restore { version, .. }
+            | Self::PutBack { images_of: version, .. } => Some(*version),
+            Self::Redefine { images_of, .. } => *images_of,
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Definitions {
     /// Apps and pods, also those in groups.

@@ -247,6 +247,13 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
+        if state.lacked_migrations(app, version).next().is_some() {
+            let release = self.target.number;
+            let note = format!(
+                "{app} is not rolled back, since its version in release {release} needs a migration that has not succeeded"
+            );
+            return self.notes.extend((!is_same).then(|| (app.clone(), note)));
+        }
         if !is_same && spec.instances == 0 && source.spec.instances > 0 && !spec.is_migration() {
             self.notes.push((app.clone(), format!("{app} stays stopped; 'platformd start {app}' starts it")));
         }
@@ -280,9 +287,11 @@ pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
     Some(Edit::Restore { spec: Box::new(spec), version })
 }
 
-/// The current version, or the earlier one that still runs if no instance of the current one has been placed.
+/// The current version, or the earlier one that still runs if no instance of the current one has been placed. The last good
+/// one if the app has none, and waits for a migration.
 fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
-    let mut version = state.apps.get(app)?.version;
+    let row = state.apps.get(app)?;
+    let mut version = row.last_good.filter(|_| state.awaits_migration(app)).unwrap_or(row.version);
     if !state.app_instances(app).any(|row| row.task.is_some() && !state.is_outdated(row))
         && let Some(row) = state.app_instances(app).find(|row| row.is_live())
     {

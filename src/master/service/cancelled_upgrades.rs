@@ -2,7 +2,6 @@
 
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecVersion};
-use platformd_core::planner::releases::undo_waiting_upgrade;
 use platformd_core::planner::{Edit, TargetApp, renew_app};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -24,7 +23,9 @@ pub(super) fn resume(
     }
     let deployment_of = |app: &AppId| Some(state.app_deployments(app).next()?.id.clone());
     let is_unfinished = |app: &AppId| state.has_outdated_instances(app) || state.awaits_migration(app);
-    for (app, _) in edits.iter().filter(|(app, edit)| !goes_back(edit) && is_unfinished(app)) {
+    // An earlier version does not need the migration.
+    for (app, _) in edits.iter().filter(|(app, edit)| edit.restored_version().is_none() && is_unfinished(app))
+    {
         let is_changed = changes.iter().any(|change| change.app == *app);
         // A repeated request follows the deployment that is running.
         if !is_changed && deployment_of(app).is_some() {
@@ -67,33 +68,6 @@ pub(super) fn waiting_for<'a>(
         let missing = state.current(app).map(|current| state.missing_migrations(app, &current.spec));
         missing.is_some_and(|missing| missing.iter().any(|it| it.app == *migration))
     })
-}
-
-/// The edit that undoes a deployment's change of an app, if the version `before` it has not run for lack of a migration, or is
-/// that migration. Restoring that version would take the work for done.
-pub(super) fn undo_further(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
-    let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
-    let (config, last_good) = (config_of(before), state.apps.get(app)?.last_good);
-    let has_run = last_good.and_then(config_of) == config
-        || state.app_instances(app).any(|row| state.config_of(row) == config);
-    if has_run || state.level() < Level::V0_4 {
-        return None;
-    }
-    if state.awaits_migration(app) {
-        return undo_waiting_upgrade(state, app).or(Some(last_good.map_or(Edit::Scale(0), Edit::Rollback)));
-    }
-    state.current(app).filter(|current| current.is_migration()).and_then(|_| undo_waiting_upgrade(state, app))
-}
-
-/// An earlier version does not need the migration.
-fn goes_back(edit: &Edit) -> bool {
-    matches!(
-        edit,
-        Edit::Rollback(_)
-            | Edit::Restore { .. }
-            | Edit::PutBack { .. }
-            | Edit::Redefine { images_of: Some(_), .. }
-    )
 }
 
 /// An upgrade without a new version keeps the instances that have the current one, and waits for them.

@@ -311,8 +311,7 @@ fn plan_request(
         assigned_ports: planned.assigned_ports,
         force: options.force,
         request: options.request.clone(),
-        is_rollback: edits.is_rollback
-            || edits.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_) | Edit::Restore { .. })),
+        is_rollback: super::rollbacks::is_rollback(state, change, &edits),
         failed: None,
         origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
         secrets,

@@ -1,10 +1,11 @@
 //! Cancels, promotes and pauses deployments.
 
-use super::cancelled_upgrades::undo_further;
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::Edits;
-use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization};
+use super::{
+    Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization, rollbacks,
+};
 use platformd_core::domain::{DeploymentId, Timestamp};
 use platformd_core::planner;
 use platformd_core::state::{AppChangeRecord, ClusterState, Command, DeploymentRow, Refusal};
@@ -106,7 +107,7 @@ impl ClusterService {
 /// Restores apps and groups that the deployment changed and removes those that it created. Keeps later changes of groups.
 fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
     let edit = |change: &AppChangeRecord| match change.before {
-        Some(before) => undo_further(state, &change.app, before).unwrap_or(Edit::Rollback(before)),
+        Some(before) => rollbacks::undo(state, &change.app, before),
         None => Edit::Remove,
     };
     let apps = row.changes.iter().map(|change| (change.app.clone(), edit(change))).collect();

@@ -35,6 +35,7 @@ mod quotas;
 mod rebalance;
 mod recoveries;
 mod releases;
+mod rollbacks;
 mod rollouts;
 mod secrets;
 mod service_ports;

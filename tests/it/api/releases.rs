@@ -6,6 +6,7 @@ mod mounts;
 mod resources;
 mod restored;
 mod secret_variables;
+mod unmigrated;
 
 use std::process::Stdio;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use super::*;
 const REFUSAL: &str = "its migration /shop/migrate has not succeeded";
 
 impl Shop {
-    async fn cancel(&mut self) {
+    pub(super) async fn cancel(&mut self) {
         let api = self.api();
         let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
         api.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
@@ -15,7 +15,7 @@ impl Shop {
 }
 
 /// Its second release is still upgrading the database.
-async fn shop_before_migration() -> Shop {
+pub(super) async fn shop_before_migration() -> Shop {
     let mut shop = Shop::released().await;
     shop.edit(2, "DB=2");
     shop.expect("deploy . -d", &["exit 0"]).await;
