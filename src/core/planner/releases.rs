@@ -247,10 +247,10 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
-        if state.lacked_migrations(app, version).next().is_some() {
+        if !state.lacked_migrations(app, version).is_empty() || state.would_skip_run(app, version) {
             let release = self.target.number;
             let note = format!(
-                "{app} is not rolled back, since its version in release {release} needs a migration that has not succeeded"
+                "{app} is not rolled back, since its version in release {release} needs, or is, a migration that has not succeeded"
             );
             return self.notes.extend((!is_same).then(|| (app.clone(), note)));
         }
@@ -280,9 +280,13 @@ impl Rollback<'_> {
 }
 
 /// Gives an app whose upgrade has not begun the version that its instances have. `None` if none of them is outdated.
+/// A migration that has failed in that version gets its last good one.
 pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
     let outdated = state.app_instances(app).filter(|row| row.is_counted() && state.is_outdated(row));
-    let version = outdated.map(|row| row.version).max()?;
+    let mut version = outdated.map(|row| row.version).max()?;
+    if state.would_skip_run(app, version) {
+        version = state.apps.get(app)?.last_good?;
+    }
     let spec = restored_spec(state, state.versions.get(&(app.clone(), version))?, None);
     Some(Edit::Restore { spec: Box::new(spec), version })
 }

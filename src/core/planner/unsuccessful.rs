@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use crate::domain::{AppId, Level, SpecVersion};
 use crate::state::{ClusterState, Command, DeploymentOutcome, EndedDeployment};
 
-/// The versions of the app whose deployment failed or was cancelled, or that were replaced before their migration succeeded.
+/// The versions of the app whose deployment failed or was cancelled.
 pub fn unsuccessful_versions(state: &ClusterState, app: &AppId) -> BTreeSet<SpecVersion> {
-    let row = state.apps.get(app).into_iter();
-    let recorded = row.flat_map(|row| row.unsuccessful.iter().chain(row.unmigrated_versions.keys())).copied();
+    let recorded = state.apps.get(app).into_iter().flat_map(|row| row.unsuccessful.iter().copied());
     recorded.chain(recent(state).filter(|(other, _)| *other == app).map(|(_, version)| version)).collect()
 }
 

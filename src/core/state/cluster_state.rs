@@ -81,6 +81,9 @@ pub struct ClusterState {
     pub apps: Table<AppId, AppRow>,
     /// Current and past versions of apps.
     pub versions: Table<(AppId, SpecVersion), AppVersion>,
+    /// Has rows only for stored versions (`StartDeployment`, `RecordStatuses`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub(super) replaced_versions: Table<(AppId, SpecVersion), super::ReplacedVersion>,
     /// Digests of images, by app and `last_config_change` (`StartDeployment`, `PinImages`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub images: Table<(AppId, SpecVersion), PinnedImages>,

@@ -41,6 +41,7 @@ mod receivers;
 mod recoveries;
 pub mod refusal;
 mod releases;
+mod replaced_versions;
 mod requests;
 mod restarts;
 pub mod rows;
@@ -53,7 +54,6 @@ mod starting_dependencies;
 mod stored_images;
 pub mod table;
 mod tokens;
-mod unmigrated_versions;
 mod volume_backups;
 mod volume_moves;
 mod volumes;
@@ -89,6 +89,7 @@ pub use receivers::{Notified, ProblemKey, Receiver};
 pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};
 pub use refusal::Refusal;
 pub use releases::{DeploymentExtra, RELEASES_MAX, Release, ReleaseOutcome};
+pub use replaced_versions::ReplacedVersion;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,

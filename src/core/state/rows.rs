@@ -186,10 +186,6 @@ pub struct AppRow {
     /// (`StartDeployment`, `FinishStep`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_migrations: BTreeMap<AppId, SpecVersion>,
-    /// Stored versions that were replaced while they waited for a migration, or were one that has not succeeded, each with its
-    /// `awaited_migrations` (`StartDeployment`, `RecordStatuses`).
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub unmigrated_versions: BTreeMap<SpecVersion, BTreeMap<AppId, SpecVersion>>,
 }
 
 /// Backoff of one app after failures.

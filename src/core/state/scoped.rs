@@ -68,6 +68,9 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
         scope.covers_app(app).then(|| Arc::clone(row))
     });
     follow(&mut view.apps, &old.apps, &new.apps, |app, row| scope.covers_app(app).then(|| Arc::clone(row)));
+    follow(&mut view.replaced_versions, &old.replaced_versions, &new.replaced_versions, |(app, _), row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
     follow(&mut view.images, &old.images, &new.images, |(app, _), row| {
         scope.covers_app(app).then(|| Arc::clone(row))
     });

@@ -311,7 +311,7 @@ fn plan_request(
         assigned_ports: planned.assigned_ports,
         force: options.force,
         request: options.request.clone(),
-        is_rollback: super::rollbacks::is_rollback(state, change, &edits),
+        is_rollback: edits.make_rollback(),
         failed: None,
         origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
         secrets,

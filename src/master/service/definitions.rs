@@ -7,16 +7,21 @@ use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOption
 use platformd_core::api_types::definitions::VersionOutcome;
 use platformd_core::domain::{AppId, DeploymentId, Object, Permission, RunSpec, Timestamp};
 use platformd_core::planner::{Definitions, next_version, replaces_instances, unsuccessful_versions};
-use platformd_core::state::{AppChange, ClusterState, GroupChanges};
+use platformd_core::state::{AppChange, ClusterState, GroupChanges, ReplacedVersion};
 
 /// The stored versions of an app or pod, the newest first.
 pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome> {
     let unsuccessful = unsuccessful_versions(state, app);
     let secrets = state.current(app).map(|current| &current.spec.secret_revisions);
-    let outcomes = state.app_versions(app).map(|(version, content)| VersionOutcome {
-        has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
-        version: version.to_string(),
-        is_unsuccessful: unsuccessful.contains(&version),
+    let outcomes = state.app_versions(app).map(|(version, content)| {
+        let replaced = state.replaced_version(app, version);
+        let has_worked = replaced == Some(&ReplacedVersion::Worked);
+        VersionOutcome {
+            has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
+            version: version.to_string(),
+            is_unsuccessful: unsuccessful.contains(&version) || (replaced.is_some() && !has_worked),
+            has_worked,
+        }
     });
     let mut versions: Vec<VersionOutcome> = outcomes.collect();
     versions.reverse();

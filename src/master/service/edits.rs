@@ -252,7 +252,7 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     );
-    super::rollbacks::check_migrations(access, state, &edits.apps, &targets)?;
+    super::rollbacks::check_migrations(access, state, edits, &planned.changes)?;
     super::cancelled_upgrades::resume(
         access,
         state,

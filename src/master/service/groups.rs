@@ -110,6 +110,12 @@ pub(super) struct Edits {
 }
 
 impl Edits {
+    /// Whether their deployment is a rollback, which runs no migration and is not rolled back itself.
+    pub(super) fn make_rollback(&self) -> bool {
+        self.is_rollback
+            || self.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }))
+    }
+
     /// Groups stay when their last app is removed. A new app replaces an empty group that has the same id.
     pub(super) fn of_apps(state: &ClusterState, apps: Vec<(AppId, Edit)>) -> Self {
         let mut groups = GroupChanges::new();

@@ -16,7 +16,8 @@ use platformd_core::domain::AppId;
 /// Maximum number of events that `rollback` reads: enough for the deployments of the versions that it compares.
 const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
 
-/// Versions whose deployment failed or was cancelled. For deployments under older masters, only the history has them.
+/// Versions whose deployment failed or was cancelled, and that have not worked since. For deployments under older masters, only the
+/// history has them.
 pub(in crate::commands) async fn unsuccessful_versions(
     master: &MasterClient,
     id: &AppId,
@@ -26,8 +27,16 @@ pub(in crate::commands) async fn unsuccessful_versions(
     let EventList::<Event> { events, .. } = get(master, &path).await?;
     let is_end =
         |event: &Event| ["deployment_failed", "deployment_cancelled"].contains(&event.event_type.as_str());
-    let recorded = recorded.versions.iter().filter(|it| it.is_unsuccessful).map(|it| it.version.clone());
-    Ok(events.into_iter().filter(is_end).map(|event| event.version).chain(recorded).collect())
+    let mut versions: BTreeSet<String> =
+        events.into_iter().filter(is_end).map(|event| event.version).collect();
+    for outcome in &recorded.versions {
+        if outcome.has_worked {
+            versions.remove(&outcome.version);
+        } else if outcome.is_unsuccessful {
+            versions.insert(outcome.version.clone());
+        }
+    }
+    Ok(versions)
 }
 
 /// The result of searching for the version that `rollback` restores.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::instances::upgrade_pending;
-use crate::domain::{ActionKind, AppId, AppVersion, Level, SpecChange, SpecVersion};
+use crate::domain::{ActionKind, AppId, AppVersion, Level, SpecVersion};
 use crate::state::{ClusterState, StartDeployment};
 
 /// Lets the apps of a deployment wait for its migrations. Those that a rollback restores have done their work before.
@@ -32,30 +32,15 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     }
 }
 
-/// Remembers what the current version of an app lacks, before it is replaced. Also forgets versions that are no longer stored,
-/// which limits the map.
-pub(super) fn record_replaced(state: &mut ClusterState, app: &AppId) {
-    let Some(version) = state.apps.get(app).map(|row| row.version) else { return };
-    if state.level() >= Level::V0_4
-        && (state.awaits_migration(app) || state.lacks_successful_run(app, version))
+/// Lets a stopped app wait again for the migrations that its restored configuration has lacked.
+pub(super) fn restore(state: &mut ClusterState, app: &AppId, config: SpecVersion) {
+    let lacked = state.lacked_migrations(app, config);
+    if !lacked.is_empty()
+        && state.current(app).is_some_and(|current| current.spec.instances == 0)
         && let Some(row) = state.apps.get_mut(app)
     {
-        row.unmigrated_versions.retain(|it, _| state.versions.contains(&(app.clone(), *it)));
-        row.unmigrated_versions.insert(version, row.awaited_migrations.clone());
+        row.awaited_migrations = lacked;
     }
-}
-
-/// A run of a migration has finished. That counts for all versions with its definition.
-pub(super) fn record_finished(state: &mut ClusterState, migration: &AppId) {
-    let Some(current) = state.current(migration).filter(|current| current.is_migration()) else { return };
-    let is_same = |(_, it): &(SpecVersion, &AppVersion)| current.spec.diff(&it.spec) != SpecChange::Replace;
-    let same: Vec<SpecVersion> = state.app_versions(migration).filter(is_same).map(|(it, _)| it).collect();
-    if state.has_app_finished(migration)
-        && let Some(row) = state.apps.get_mut(migration)
-    {
-        row.unmigrated_versions.retain(|version, _| !same.contains(version));
-    }
-    release_dependents(state, migration);
 }
 
 /// Ends all waits of an app.

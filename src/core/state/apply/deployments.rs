@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, secrets};
+use super::{
+    Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, replaced_versions,
+    secrets,
+};
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
@@ -43,6 +46,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         end(state, &id, outcome, Some(start), record);
     }
     state.last_version = state.last_version.max(start.version);
+    replaced_versions::record(state, start);
     let changes: Vec<AppChangeRecord> =
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
@@ -232,7 +236,6 @@ fn record_change(
 ) -> AppChangeRecord {
     let (app, version) = (change.app.clone(), start.version);
     project_volumes::record_use(state, &app);
-    awaited_migrations::record_replaced(state, &app);
     let kind = kind_of(state.current(&app), change.content.as_deref());
     let is_going_back =
         (start.is_rollback || change.same_as.is_some()) && matches!(kind, AppEventKind::Updated);
@@ -279,7 +282,6 @@ fn record_change(
             has_failed_run: false,
             has_unmigrated_data: false,
             awaited_migrations: BTreeMap::new(),
-            unmigrated_versions: BTreeMap::new(),
         });
         row.version = version;
         row.deployment = Some(start.id.clone());
@@ -301,6 +303,9 @@ fn record_change(
     // An earlier definition does not need the migrations of the one that it replaces.
     if is_going_back {
         awaited_migrations::release(state, &app);
+    }
+    if let Some(config) = change.same_as.filter(|_| start.is_rollback) {
+        awaited_migrations::restore(state, &app, config);
     }
     if was_migration && !state.current(&app).is_some_and(AppVersion::is_migration) {
         awaited_migrations::release_dependents(state, &app);
@@ -384,6 +389,7 @@ fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Reco
         origin: None,
         secrets: Vec::new(),
     };
+    replaced_versions::record(state, &removals);
     let changes: Vec<AppChangeRecord> =
         removals.changes.iter().map(|change| record_change(state, change, &removals, record)).collect();
     state.record_group_version(removals.version, changes.clone(), &removals.groups);
@@ -469,6 +475,7 @@ pub(super) fn drop_unused_versions(state: &mut ClusterState) {
         state.versions.iter().map(|(key, _)| key.clone()).filter(|key| !used.contains(key)).collect();
     for key in unused {
         state.versions.remove(&key);
+        state.replaced_versions.remove(&key);
     }
     state.kv.drop_unused_files(state.versions.values().map(|version| &**version));
 }

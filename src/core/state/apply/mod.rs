@@ -19,6 +19,7 @@ mod owner;
 mod project_volumes;
 mod recoveries;
 mod releases;
+mod replaced_versions;
 mod rollouts;
 mod secrets;
 mod tasks;

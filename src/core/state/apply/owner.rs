@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU16;
 
-use super::{Recorder, awaited_migrations, frameworks, jobs, tasks};
-use crate::domain::{AppId, Goal, InstanceId, Level, Owner, RunSpec, TaskState};
+use super::{Recorder, awaited_migrations, frameworks, jobs, replaced_versions, tasks};
+use crate::domain::{AppId, AppVersion, Goal, InstanceId, Level, Owner, RunSpec, TaskState};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Records that the task of an instance has a new status, which may be its last.
@@ -33,7 +33,10 @@ pub(super) fn record_task_end(
                 app.has_unmigrated_data &= state.recoveries.held_apps.contains(&row.app);
             }
             super::rollouts::record_progress(state, &row.app);
-            awaited_migrations::record_finished(state, &row.app);
+            if state.current(&row.app).is_some_and(AppVersion::is_migration) {
+                replaced_versions::record_run(state, &row.app);
+                awaited_migrations::release_dependents(state, &row.app);
+            }
             is_desired
         }
         Owner::App(_) => {

@@ -422,3 +422,25 @@ async fn update_does_not_start_a_service_after_the_files_before_it_were_deployed
     shop.expect("update shop/new -e X=1 -d", &[REFUSAL, "exit 1"]).await;
     assert_eq!(shop.started("new"), []);
 }
+
+#[tokio::test]
+async fn rollback_of_a_database_returns_to_the_version_that_an_unfinished_release_left() {
+    for end in ["failure", "cancel", "rollback shop"] {
+        let mut shop = shop_before_migration().await;
+        while shop.live("migrate").is_empty() {
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        }
+        match end {
+            "cancel" => shop.cancel().await,
+            "failure" => {}
+            command => shop.change(command, &[]).await,
+        }
+        shop.run_with(&[("web:2", 1)]);
+        assert_eq!(shop.spec("db").image(), Some("db:2"), "{end}");
+
+        shop.release(3, "DB=3").await;
+        shop.change("rollback shop/db", &[]).await;
+        assert_eq!(shop.spec("db").image(), Some("db:2"), "{end}");
+    }
+}

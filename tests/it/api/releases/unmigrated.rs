@@ -19,6 +19,14 @@ impl Shop {
         self.cluster.state = (*api.state()).clone();
     }
 
+    async fn undo(&mut self) {
+        let api = self.api();
+        let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
+        api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
+        self.cluster.state = (*api.state()).clone();
+        self.settle(None);
+    }
+
     /// The images of the definitions.
     fn tags(&self) -> [String; 2] {
         ["migrate", "web"].map(|it| self.spec(it).image().unwrap().to_owned())
@@ -90,34 +98,76 @@ async fn does_not_choose_a_version_that_was_stopped_while_it_waited() {
 }
 
 #[tokio::test]
-async fn earlier_version_of_the_group_runs_the_migration_that_has_not_succeeded() {
-    for (code, image) in [(0, "web:2"), (1, "web:1")] {
-        let (mut shop, version) = failed_shop("").await;
-        let web = shop.live("web").remove(0).task.unwrap().id;
-        shop.put_version("/v2/groups/shop", version, 200).await;
-        (0..10).for_each(|_| shop.step());
-        assert_eq!(shop.live("web").into_iter().map(|row| row.task.unwrap().id).collect::<Vec<_>>(), [web]);
-
-        let run = shop.live("migrate").remove(0);
-        shop.end(&run, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
-        shop.settle(None);
-        assert_eq!(shop.tags(), [image; 2]);
+async fn takes_no_migration_for_done_that_has_failed() {
+    let (mut shop, version) = failed_shop("").await;
+    for path in ["/v2/groups/shop", "/v2/apps/shop/migrate"] {
+        shop.put_version(path, version, 422).await;
     }
+    shop.expect("rollback shop/migrate --to 2 -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("web:2", 0)]), [1]);
+
+    shop.release(3, "").await;
+    shop.put_version("/v2/groups/shop", version, 200).await;
+    (0..10).for_each(|_| shop.step());
+    assert_eq!(shop.live("migrate"), []);
+    shop.settle(None);
+    assert_eq!(shop.tags(), ["web:2"; 2]);
 }
 
 #[tokio::test]
-async fn version_of_a_migration_runs_only_if_it_has_not_succeeded() {
-    let mut shop = shop_before_migration().await;
-    let version = shop.version("migrate");
-    shop.cancel().await;
-    shop.change("rollback shop/migrate", &[]).await;
-    let first = shop.version("migrate");
-    for (version, runs) in [(version, [0, 1]), (first, [0, 0]), (version, [0, 0])] {
-        shop.put_version("/v2/apps/shop/migrate", version, 200).await;
-        shop.step();
-        let live = shop.live("migrate").len();
-        shop.settle(None);
-        assert_eq!([shop.live("migrate").len(), live], runs);
+async fn refuses_a_version_whose_unchanged_migration_has_failed() {
+    let mut shop = Shop::released().await;
+    shop.write("app.conf", "changed");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    let version = shop.version("web");
+    shop.settle(Some("migrate"));
+    shop.put_version("/v2/groups/shop", version, 422).await;
+    shop.expect("rollback shop/web --to 2 -d", &[REFUSAL, "exit 1"]).await;
+}
+
+#[tokio::test]
+async fn remembers_a_migration_that_the_rollback_of_its_release_has_deleted() {
+    let mut shop = Shop::of("  web: {image: 'web:$TAG', restart: always}");
+    shop.release(1, "").await;
+    shop.define(
+        "  migrate: {image: 'migrate:2'}
+  web: {image: 'web:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}",
+    );
+    shop.begin(2).await;
+    let version = shop.version("web");
+    shop.change("rollback shop", &[]).await;
+    assert!(!shop.has("migrate"));
+    shop.expect("rollback shop/web --to 2 -d", &[REFUSAL, "exit 1"]).await;
+    shop.put_version("/v2/groups/shop", version, 422).await;
+}
+
+#[tokio::test]
+async fn group_returns_to_a_time_when_a_service_was_stopped_for_its_migration() {
+    let (mut shop, _) = failed_shop(&NEW_SERVICE.replace("image: new", "image: 'new:$TAG'")).await;
+    let version = shop.version("web");
+    shop.release(3, "").await;
+    shop.put_version("/v2/groups/shop", version, 200).await;
+    shop.settle(None);
+    assert_eq!((shop.tags(), shop.live("new")), (["web:1"; 2].map(String::from), Vec::new()));
+    shop.expect("start shop/new -d", &["its migration /shop/migrate has not succeeded", "exit 1"]).await;
+    shop.release(3, "").await;
+    assert_eq!(shop.live("new").len(), 1);
+}
+
+#[tokio::test]
+async fn aborting_the_next_release_does_not_restore_a_failed_migration() {
+    for is_undone in [true, false] {
+        let mut shop = migrating_shop("").await;
+        shop.cancel().await;
+        shop.run_with(&[("web:2", 1)]);
+        shop.edit(3, "DB=3");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        if is_undone {
+            shop.undo().await;
+        } else {
+            shop.change("rollback shop/db", &[]).await;
+        }
+        assert_eq!(shop.tags(), ["web:1"; 2], "{is_undone}");
     }
 }
 
@@ -126,11 +176,7 @@ async fn undoing_a_rollback_does_not_start_the_version_that_lacks_its_migration(
     for command in ["rollback shop", "rollback shop/migrate"] {
         let mut shop = shop_before_migration().await;
         shop.expect(&format!("{command} -d"), &["exit 0"]).await;
-        let api = shop.api();
-        let deployment = &shop.cluster.state.deployments.values().next().unwrap().id;
-        api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
-        shop.cluster.state = (*api.state()).clone();
-        shop.settle(None);
+        shop.undo().await;
         assert_eq!(shop.tags(), ["web:1"; 2], "{command}");
     }
 }
@@ -157,4 +203,15 @@ async fn project_does_not_keep_the_waiting_version_of_a_stopped_writer() {
     (0..10).for_each(|_| shop.step());
     shop.change("rollback shop", &[]).await;
     assert_eq!(shop.spec("new").image(), Some("new:1"));
+}
+
+#[tokio::test]
+async fn project_does_not_restore_a_migration_that_a_cancel_has_skipped() {
+    let mut shop = shop_before_migration().await;
+    shop.cancel().await;
+    shop.write("worker.yaml", &format!("name: shop\nservices:\n{WORKER}"));
+    shop.change("deploy worker.yaml", &["Release 3"]).await;
+    shop.release(4, "DB=2").await;
+    shop.change("rollback shop", &["/shop/migrate is not rolled back", "/shop/web is not rolled back"]).await;
+    assert_eq!(shop.tags(), ["web:4"; 2]);
 }
