@@ -15,7 +15,7 @@ use platformd_core::domain::{
     Access, ActionKind, AppId, AppVersion, GroupSettings, Object, RunSpec, SpecVersion,
 };
 use platformd_core::state::{ClusterState, InstanceRow, Release, ReleaseOutcome};
-use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
+use platformd_master::service::{Preview, StartedDeployment, describe_abort, port_warnings, release_info};
 
 /// Maximum number of listed fields per app.
 const FIELDS_MAX: usize = 100;
@@ -62,10 +62,6 @@ fn protected_runs<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<
 
 fn replaced_apps(preview: &Preview) -> impl Iterator<Item = &AppId> {
     preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app)
-}
-
-fn describe_abort(app: &AppId) -> String {
-    format!("{app} is running, and is stopped before it has finished")
 }
 
 /// The work that a rollback would interrupt, as far as `access` may see it.

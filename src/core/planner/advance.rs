@@ -241,7 +241,7 @@ pub(super) fn create(
     count: u32,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let version = if state.awaits_migration(app) && state.app_deployments(app).next().is_none() {
+    let version = if state.waits_without_deployment(app) {
         state.startable_version(app)
     } else {
         state.apps.get(app).map(|row| row.version)

@@ -20,7 +20,7 @@ pub fn fit_to_agents(state: &ClusterState, spec: &mut RunSpec) {
 pub(super) fn desired_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
     let app_version = state.current(app).filter(|app_version| app_version.spec.is_on_every_agent())?;
     // Instances are placed by the constraints of their own version.
-    let is_waiting = state.awaits_migration(app) && state.app_deployments(app).next().is_none();
+    let is_waiting = state.waits_without_deployment(app);
     let earlier =
         is_waiting.then(|| state.versions.get(&(app.clone(), state.startable_version(app)?))).flatten();
     Some(every_agent_targets(state, earlier.map_or(&app_version.spec, |it| &it.spec)))

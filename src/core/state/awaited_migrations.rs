@@ -17,11 +17,15 @@ impl ClusterState {
         self.awaited_migrations(app).next().is_some()
     }
 
-    /// Whether the app should have instances, but its deployment has ended while it waited for a migration.
+    /// Whether the app's deployment has ended while it waited for a migration.
+    pub fn waits_without_deployment(&self, app: &AppId) -> bool {
+        self.awaits_migration(app) && self.app_deployments(app).next().is_none()
+    }
+
+    /// Whether it does, and should have instances.
     pub fn is_held_by_migration(&self, app: &AppId) -> bool {
-        self.awaits_migration(app)
+        self.waits_without_deployment(app)
             && self.current(app).is_some_and(|current| current.spec.instances > 0)
-            && self.app_deployments(app).next().is_none()
     }
 
     /// Whether a deployment has work left to give the app's instances its current definition.
@@ -112,9 +116,7 @@ impl ClusterState {
 
     /// Why an app without a deployment does not start its definition, and what follows.
     pub fn describe_awaited_migration(&self, app: &AppId) -> Option<String> {
-        let current = self
-            .current(app)
-            .filter(|_| self.awaits_migration(app) && self.app_deployments(app).next().is_none())?;
+        let current = self.current(app).filter(|_| self.waits_without_deployment(app))?;
         // A chain may lead out of the reader's scope.
         let is_known = |it: &&AppId| {
             current.spec.dependencies.contains(it.as_str())

@@ -56,7 +56,7 @@ impl ConfigKeys {
                 self.outdated.insert(app.clone(), earlier.unwrap_or((index, noticed_at)));
             }
         }
-        // For the others, the end of their wait starts another pass.
+        // An app that is busy needs no timer, since the end of its deployment or migration starts another pass.
         let idle = || self.outdated.iter().filter(|(app, _)| can_update_keys(&view, app));
         let settled = idle().filter(|(_, (_, noticed_at))| noticed_at.elapsed() >= SETTLE_TIME);
         // Each deployment has a later version than the one before.

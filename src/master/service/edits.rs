@@ -195,9 +195,7 @@ pub(super) fn plan(
         let warning = current.and_then(|it| spec.data()?.scaling_warning(it.spec.instances, spec.instances));
         planned.warnings.extend(warning.map(|warning| (app.clone(), format!("{app}: {warning}"))));
         if matches!(edit, Edit::Scale(0) | Edit::Restart) && state.has_running_migration(app) {
-            planned
-                .warnings
-                .push((app.clone(), format!("{app} is running, and is stopped before it has finished")));
+            planned.warnings.push((app.clone(), describe_abort(app)));
         }
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
@@ -284,6 +282,11 @@ pub(super) fn plan(
         }
     }
     Ok(planned)
+}
+
+/// The warning for a change that stops a running migration.
+pub fn describe_abort(app: &AppId) -> String {
+    format!("{app} is running, and is stopped before it has finished")
 }
 
 /// The value of [`RunSpec::checks_name_host`] for a new app or an upgrade. Checks that have passed with the address as `Host`

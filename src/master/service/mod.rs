@@ -68,6 +68,7 @@ use change_queue::ChangeQueue;
 pub use datacenters::check_new_link;
 pub use definitions::{AppPreview, Preview, version_outcomes};
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
+pub use edits::describe_abort;
 pub use error::ServiceError;
 pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 pub use groups::GroupEdit;
