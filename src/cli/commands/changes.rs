@@ -10,7 +10,7 @@ use hyper::Method;
 use tokio::time::Instant;
 
 use super::logs::{self, Source};
-use super::{app_data, releases, volumes};
+use super::{app_data, ps, releases, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
 use crate::client::http::{MasterClient, get, get_optional, send, send_change};
 use crate::client::json::Json;
@@ -92,6 +92,9 @@ pub(crate) async fn start(
             }
             instances => {
                 print(&format!("{id} is not stopped; it has {}\n", count_of(instances, "instance")))?;
+                print(&ps::outdated_footer(
+                    &apps::with_summaries(master, vec![app], &format!("?app={id}")).await?,
+                ))?;
             }
         }
     }

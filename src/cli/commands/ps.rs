@@ -130,7 +130,7 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
 }
 
 /// Names the apps whose row shows a definition that they do not run.
-fn outdated_footer<'a>(apps: impl IntoIterator<Item = &'a AppWithSummary>) -> String {
+pub(super) fn outdated_footer<'a>(apps: impl IntoIterator<Item = &'a AppWithSummary>) -> String {
     let cancelled = apps.into_iter().filter(|it| it.summary.problem == Some(ProblemCode::UpgradeCancelled));
     let describe = |it: &AppWithSummary| {
         let id = &it.app.id;

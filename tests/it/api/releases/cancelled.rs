@@ -206,6 +206,7 @@ async fn new_service_waits_for_the_migration_after_a_cancel() {
         shop.expect("explain shop/new", &[reason]).await;
         shop.expect("status shop", &[reason]).await;
         shop.expect("ps", &["/shop/new does not run its current definition"]).await;
+        shop.expect("start shop/new", &["is not stopped", "does not run its current definition"]).await;
         shop.expect("wait shop/new --timeout 1s", &["not done after 1 s", "exit 6"]).await;
 
         shop.run_with(&[("web:2", code)]);
