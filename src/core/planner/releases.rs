@@ -327,5 +327,13 @@ fn restored_spec(state: &ClusterState, old: &AppVersion, secrets: Option<SecretC
             spec.secret_revisions.insert(value.secret, value.revision);
         }
     }
+    // Its instance counts as finished. Without one, the next start of the project would run the old version on newer data.
+    if spec.is_migration()
+        && spec.instances == 0
+        && current.is_some_and(|current| spec.diff(&current.spec) == SpecChange::Replace)
+        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
+    {
+        spec.instances = old.spec.instances;
+    }
     spec
 }

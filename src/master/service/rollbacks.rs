@@ -2,7 +2,7 @@
 
 use super::groups::Edits;
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
 use platformd_core::planner::Edit;
 use platformd_core::planner::releases::undo_waiting_upgrade;
 use platformd_core::state::{AppChange, ClusterState};
@@ -32,7 +32,7 @@ pub(super) fn check_migrations(
             let is_known = authorization::app(access, state, migration).is_ok();
             let name = if is_known { migration.as_str() } else { "in another group" };
             format!("needs a version of its migration {name} that has not succeeded")
-        } else if is_rollback && changed.is_some() {
+        } else if omits_run(state, edit, app, changed, is_rollback) {
             "is a migration that has not succeeded, and a rollback would not run it".to_owned()
         } else {
             continue;
@@ -42,6 +42,19 @@ pub(super) fn check_migrations(
         )));
     }
     Ok(())
+}
+
+/// Whether an edit of a migration ends without running it. A group's rollback may just leave it as it is.
+fn omits_run(
+    state: &ClusterState,
+    edit: &Edit,
+    app: &AppId,
+    changed: Option<&AppVersion>,
+    is_rollback: bool,
+) -> bool {
+    let Some(changed) = changed else { return !matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }) };
+    is_rollback
+        || state.current(app).is_some_and(|current| changed.spec.diff(&current.spec) != SpecChange::Replace)
 }
 
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a

@@ -122,7 +122,10 @@ async fn refuses_a_version_whose_unchanged_migration_has_failed() {
     let version = shop.version("web");
     shop.settle(Some("migrate"));
     shop.put_version("/v2/groups/shop", version, 422).await;
+    shop.expect("rollback shop/migrate --to 2 -d", &["a rollback would not run it", "exit 1"]).await;
     shop.expect("rollback shop/web --to 2 -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("restart shop/migrate", &[]).await;
+    shop.change("rollback shop/web --to 2", &[]).await;
 }
 
 #[tokio::test]
@@ -214,4 +217,21 @@ async fn project_does_not_restore_a_migration_that_a_cancel_has_skipped() {
     shop.release(4, "DB=2").await;
     shop.change("rollback shop", &["/shop/migrate is not rolled back", "/shop/web is not rolled back"]).await;
     assert_eq!(shop.tags(), ["web:4"; 2]);
+}
+
+#[tokio::test]
+async fn start_after_a_rollback_does_not_run_the_earlier_version_of_a_stopped_migration() {
+    for has_failed in [true, false] {
+        let mut shop = migrating_shop("").await;
+        shop.cancel().await;
+        shop.run_with(&[("web:2", i32::from(has_failed))]);
+        if !has_failed {
+            shop.change("stop shop/migrate", &[]).await;
+        }
+        shop.change("stop shop", &[]).await;
+        shop.change("rollback shop --to 1", &["but does not run"]).await;
+        shop.change("start shop", &[]).await;
+        assert_eq!(shop.started("migrate"), [], "{has_failed}");
+        assert_eq!((shop.tags(), shop.live("web").len()), (["web:1"; 2].map(String::from), 1));
+    }
 }
