@@ -108,9 +108,9 @@ impl ClusterService {
 fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
     let edit = |change: &AppChangeRecord| match change.before {
         Some(before) => rollbacks::undo(state, &change.app, before),
-        None => Edit::Remove,
+        None => Some(Edit::Remove),
     };
-    let apps = row.changes.iter().map(|change| (change.app.clone(), edit(change))).collect();
+    let apps = row.changes.iter().filter_map(|change| Some((change.app.clone(), edit(change)?))).collect();
     let changed = state.group_versions.get(&row.version).into_iter().flat_map(|row| &row.groups);
     let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
     let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());

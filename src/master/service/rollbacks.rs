@@ -2,7 +2,7 @@
 
 use super::groups::Edits;
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange, SpecVersion};
 use platformd_core::planner::Edit;
 use platformd_core::planner::releases::undo_waiting_upgrade;
 use platformd_core::state::{AppChange, ClusterState};
@@ -15,6 +15,9 @@ pub(super) fn check_migrations(
     edits: &Edits,
     changes: &[AppChange],
 ) -> Result<(), ServiceError> {
+    if state.level() < Level::V0_4 {
+        return Ok(());
+    }
     let is_rollback = edits.make_rollback();
     for (app, edit) in &edits.apps {
         let Some(version) = edit.restored_version() else { continue };
@@ -24,8 +27,9 @@ pub(super) fn check_migrations(
         }
         let changed = changes.iter().find(|change| change.app == *app).and_then(|it| it.content.as_deref());
         let is_stopped = changed.or(state.current(app)).is_some_and(|it| it.spec.instances == 0);
-        // The app then waits for its migration again, which needs a change that names the earlier configuration.
-        if is_stopped && (changed.is_none() || matches!(edit, Edit::Rollback(_))) {
+        // Only this edit of an existing app names the earlier configuration, so that the app waits for its migration again.
+        let waits_again = !skips_run && matches!(edit, Edit::Rollback(_)) && state.apps.contains(app);
+        if is_stopped && (changed.is_none() || waits_again) {
             continue;
         }
         let fault = if let Some(migration) = lacked.keys().next() {
@@ -54,15 +58,17 @@ fn omits_run(
 ) -> bool {
     let Some(changed) = changed else { return !matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }) };
     is_rollback
+        || changed.spec.instances == 0
         || state.current(app).is_some_and(|current| changed.spec.diff(&current.spec) != SpecChange::Replace)
 }
 
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a
-/// migration, or is that migration.
-pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Edit {
-    if !state.would_skip_run(app, before) && state.lacked_migrations(app, before).is_empty() {
-        return Edit::Rollback(before);
+/// migration, or is that migration. `None` if the app was deleted in such a version.
+pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
+    let is_unmigrated = state.would_skip_run(app, before) || !state.lacked_migrations(app, before).is_empty();
+    if !is_unmigrated || state.level() < Level::V0_4 {
+        return Some(Edit::Rollback(before));
     }
-    let Some(row) = state.apps.get(app) else { return Edit::Rollback(before) };
-    undo_waiting_upgrade(state, app).unwrap_or(row.last_good.map_or(Edit::Scale(0), Edit::Rollback))
+    let last_good = state.apps.get(app)?.last_good;
+    undo_waiting_upgrade(state, app).or(Some(last_good.map_or(Edit::Scale(0), Edit::Rollback)))
 }

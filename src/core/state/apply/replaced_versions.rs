@@ -11,6 +11,11 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for change in &start.changes {
         let app = &change.app;
         let Some(version) = state.apps.get(app).map(|row| row.version) else { continue };
+        if state.is_last_good(app) {
+            // It has done without the version of the migration that it first waited for, as after a repair of that alone.
+            let config = state.current(app).map(|current| current.last_config_change);
+            forget_unmigrated(state, app, |stored| Some(stored.last_config_change) == config);
+        }
         // A repeated rollback must not return to the version that the first one has undone.
         let is_undone = start.is_rollback || change.same_as.is_some();
         let replaced = if state.awaits_migration(app) || state.lacks_successful_run(app, version) {
@@ -26,15 +31,19 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
 
 /// A migration's successful run counts for all its versions with the same definition.
 pub(super) fn record_run(state: &mut ClusterState, migration: &AppId) {
-    let Some(current) = state.current(migration).filter(|_| state.has_app_finished(migration)) else {
-        return;
-    };
-    let is_done = |(version, stored): &(SpecVersion, &AppVersion)| {
-        state.lacks_successful_run(migration, *version)
-            && current.spec.diff(&stored.spec) != SpecChange::Replace
-    };
-    let done: Vec<SpecVersion> = state.app_versions(migration).filter(is_done).map(|(it, _)| it).collect();
-    for version in done {
-        state.replaced_versions.remove(&(migration.clone(), version));
+    if state.has_app_finished(migration)
+        && let Some(spec) = state.current(migration).map(|current| current.spec.clone())
+    {
+        forget_unmigrated(state, migration, |stored| spec.diff(&stored.spec) != SpecChange::Replace);
+    }
+}
+
+fn forget_unmigrated(state: &mut ClusterState, app: &AppId, is_cleared: impl Fn(&AppVersion) -> bool) {
+    let is_marked =
+        |version| matches!(state.replaced_version(app, version), Some(ReplacedVersion::Unmigrated(_)));
+    let cleared =
+        state.app_versions(app).filter(|(version, stored)| is_marked(*version) && is_cleared(stored));
+    for version in cleared.map(|(version, _)| version).collect::<Vec<SpecVersion>>() {
+        state.replaced_versions.remove(&(app.clone(), version));
     }
 }

@@ -235,3 +235,44 @@ async fn start_after_a_rollback_does_not_run_the_earlier_version_of_a_stopped_mi
         assert_eq!((shop.tags(), shop.live("web").len()), (["web:1"; 2].map(String::from), 1));
     }
 }
+
+#[tokio::test]
+async fn stopped_service_goes_back_to_a_version_that_has_worked_after_its_migration_was_repaired() {
+    let mut shop = Shop::at(Level::LATEST);
+    let services = |migration: u32| {
+        format!(
+            "  migrate: {{image: 'migrate:{migration}'}}
+  web: {{image: 'web:$TAG', restart: always, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+        )
+    };
+    shop.define(&services(1));
+    shop.begin(1).await;
+    shop.run_with(&[("migrate:1", 1)]);
+    shop.define(&services(2));
+    shop.release(1, "").await;
+    shop.release(2, "").await;
+    for command in ["stop shop", "rollback shop", "start shop"] {
+        shop.change(command, &[]).await;
+    }
+    assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 1));
+}
+
+#[tokio::test]
+async fn deleted_service_does_not_return_without_its_migration() {
+    let (mut shop, _) = failed_shop(NEW_SERVICE).await;
+    let version = shop.version("web");
+    shop.change("rollback shop", &[]).await;
+    shop.put_version("/v2/groups/shop", version, 422).await;
+
+    let mut shop = migrating_shop(NEW_SERVICE).await;
+    shop.expect("rollback shop -d", &["exit 0"]).await;
+    shop.undo().await;
+    assert!(!shop.has("new"));
+}
+
+#[tokio::test]
+async fn stopped_migration_does_not_get_a_version_that_has_not_succeeded() {
+    let (mut shop, _) = failed_shop("").await;
+    shop.change("stop shop/migrate", &[]).await;
+    shop.expect("rollback shop/migrate --to 2 -d", &["a rollback would not run it", "exit 1"]).await;
+}
