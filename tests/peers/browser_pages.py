@@ -274,6 +274,27 @@ def watch_bad_canary(pages):
     print("shows the failed requests of each version, and what the server says needs attention")
 
 
+def retry_without_migration(pages):
+    def release(number, exit_code):
+        migrate = {"id": "migrate", "cmd": f"exit {exit_code}", "completion": "required", "upgradeStrategy": {"maxAttempts": 1}}
+        web = {"id": "web", "cmd": f"exec sleep 100{number}", "dependencies": ["migrate"], "upgradeStrategy": {"minReadySeconds": 0}}
+        pages.api("POST", "/v1/definitions", {"definitions": [{"id": "/blog", "apps": [{**SMALL, **app} for app in (migrate, web)]}]})
+        until("its end", lambda: not any("/blog/web" in it["affectedApps"] for it in pages.api("GET", "/v2/deployments")))
+
+    release(1, 0)
+    release(2, 1)
+    for page, steps in {"": ["Try again"], "?tab=versions": ["//main//ol/li[2]/button", "Roll back to"]}.items():
+        pages.go(f"apps/blog/web{page}")
+        for step in steps:
+            pages.click(step) if step.startswith("//") else pages.press(step)
+        pages.press("Roll back", within="//dialog//footer")
+        pages.wait("//dialog//*[@role='alert'][contains(., 'its migration /blog/migrate that has not succeeded')]")
+        pages.confirm("Cancel")
+    assert pages.api("GET", "/v2/apps/blog/web")["app"]["cmd"] == "exec sleep 1001"
+    pages.api("DELETE", "/v2/groups/blog")
+    print("starts no version whose migration has failed")
+
+
 def autoscale(pages):
     pages.go("apps/shop/worker")
     pages.wait("//main//tbody[count(tr[td='not listening'])=2]")
@@ -399,6 +420,7 @@ def main():
         autoscale(pages)
         read_graphs(pages)
         watch_bad_canary(pages)
+        retry_without_migration(pages)
         switch_datacenters(pages)
     finally:
         pages.call("DELETE", "")
