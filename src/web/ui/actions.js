@@ -106,11 +106,10 @@ export const actions = {
     });
   },
 
-  useVersion({ app, version, label, retry }, _, { cluster, data }) {
-    const body = { ...definitionOf(data.versions.find((it) => it.version === version)), instances: cluster.apps.get(app).instances };
-    // With `imagesOf` the master knows the version, and checks its migration. Other retries pull their tags again.
-    const isRestored = !retry || (body.dependencies?.length > 0 && body.completion !== 'required');
-    const images = isRestored ? `&imagesOf=${version}` : '';
+  useVersion({ app, version, label }, _, { cluster, data }) {
+    const { instances, failed } = cluster.apps.get(app), body = { ...definitionOf(data.versions.find((it) => it.version === version)), instances };
+    // A retry pulls again, unless `imagesOf` must check a migration.
+    const images = failed?.to === version && (body.completion === 'required' || !body.dependencies?.length) ? '' : `&imagesOf=${version}`;
     confirmAction({
       title: `Roll back ${app}`, text: `The definition of ${label} is deployed again. The number of instances stays. A running deployment of the app ends.`,
       label: 'Roll back', done: `Rolling back ${app}`,
@@ -120,8 +119,7 @@ export const actions = {
 
   cancelDeployment({ id, app }) {
     confirmAction({
-      title: `Roll back ${app}?`,
-      text: 'Every app of this deployment gets its earlier definition, also a database that may have converted its data. Old instances that still run take all requests at once.',
+      title: `Roll back ${app}?`, text: 'This undoes the whole deployment, databases too.',
       label: 'Roll back', done: `Rolling back ${app}`,
       toRequest: () => ({ method: 'DELETE', path: `/v2/deployments/${id}`, cli: `platformd rollback ${app}` }),
     });

@@ -38,7 +38,7 @@ const evidence = (failure, output, before, after) => html`<div class="evidence">
   <div><h3>Last output, ${shortId(failure.taskId)} on ${failure.host}</h3><pre class="output">${output?.length ? styledLines(output) : 'It printed nothing.'}</pre></div>
   ${before && after && html`<div><h3>What changed</h3>${diffView(before, after)}</div>`}</div>`;
 
-const useVersionButton = (app, version, label, isRetry = false) => version && may('deployer') && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${versionLabel(version)}" data-retry="${isRetry ? 'yes' : ''}">${label}</button>`;
+const useVersionButton = (app, version, label) => version && may('deployer') && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${versionLabel(version)}">${label}</button>`;
 
 function crashPanel(app, versions, output) {
   const previous = previousDefinition(versions);
@@ -54,7 +54,7 @@ function failedPanel(app, versions, output) {
   const { to, reason, endedAt } = app.failed, version = versions.find((it) => it.version === to), failure = app.lastTaskFailure;
   return html`<section class="panel failure" key="failed">
     <header><div><h2>The upgrade ${version && `to ${versionLabel(version)} `}failed ${formatAgo(endedAt)}</h2><p>${capitalize(reason)}. The version before it serves all requests.</p></div>
-      <div class="buttons">${useVersionButton(app, version, 'Try again', true)}${may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a>`}</div></header>
+      <div class="buttons">${useVersionButton(app, version, 'Try again')}${may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a>`}</div></header>
     ${failure?.version === to && evidence(failure, output, versions[0], version)}</section>`;
 }
 

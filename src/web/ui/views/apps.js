@@ -2,7 +2,7 @@
 
 import { toCurl } from '../api.js';
 import { apiButton, commandLine, moreRows, queryButton, sortHeader } from '../controls.js';
-import { contentOf, formatAgo, formatNumber, groupOf, plural } from '../format.js';
+import { contentOf, formatAgo, groupOf, plural } from '../format.js';
 import { cpusOrDash, memoryOrDash, reservedCpus } from '../resources.js';
 import { html } from '../html.js';
 import { linkTo, linkToApp, linkToGroup } from '../router.js';
