@@ -12,6 +12,14 @@ impl Shop {
         api.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
         self.cluster.state = (*api.state()).clone();
     }
+
+    pub(super) async fn undo(&mut self) {
+        let api = self.api();
+        let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
+        api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
+        self.cluster.state = (*api.state()).clone();
+        self.settle(None);
+    }
 }
 
 /// Its second release is still upgrading the database.
@@ -310,11 +318,7 @@ async fn undoing_the_next_release_does_not_take_a_skipped_migration_for_done() {
     shop.cancel().await;
     shop.edit(3, "DB=3");
     shop.expect("deploy . -d", &["exit 0"]).await;
-    let api = shop.api();
-    let deployment = &shop.cluster.state.deployments.values().next().unwrap().id;
-    api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
-    shop.cluster.state = (*api.state()).clone();
-    shop.settle(None);
+    shop.undo().await;
     assert_eq!(["migrate", "web"].map(|it| shop.spec(it).image() == Some("web:1")), [true; 2]);
 }
 

@@ -19,14 +19,6 @@ impl Shop {
         self.cluster.state = (*api.state()).clone();
     }
 
-    async fn undo(&mut self) {
-        let api = self.api();
-        let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
-        api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
-        self.cluster.state = (*api.state()).clone();
-        self.settle(None);
-    }
-
     /// The images of the definitions.
     fn tags(&self) -> [String; 2] {
         ["migrate", "web"].map(|it| self.spec(it).image().unwrap().to_owned())
