@@ -247,7 +247,7 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
-        if !state.lacked_migrations(app, version).is_empty() || state.would_skip_run(app, version) {
+        if state.would_skip_migration(app, version) {
             let release = self.target.number;
             let note = format!(
                 "{app} is not rolled back, since its version in release {release} needs, or is, a migration that has not succeeded"

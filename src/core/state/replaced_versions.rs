@@ -44,6 +44,11 @@ impl ClusterState {
         lacked
     }
 
+    /// Whether a rollback to this version of an app would do without a migration: one that it needs, or itself.
+    pub fn would_skip_migration(&self, app: &AppId, version: SpecVersion) -> bool {
+        self.would_skip_run(app, version) || !self.lacked_migrations(app, version).is_empty()
+    }
+
     /// Whether this version of an app is a migration that has not succeeded.
     pub fn lacks_successful_run(&self, app: &AppId, version: SpecVersion) -> bool {
         if self.apps.get(app).is_some_and(|row| row.version == version) {

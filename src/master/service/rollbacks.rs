@@ -65,8 +65,7 @@ fn omits_run(
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a
 /// migration, or is that migration. `None` if the app was deleted in such a version.
 pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
-    let is_unmigrated = state.would_skip_run(app, before) || !state.lacked_migrations(app, before).is_empty();
-    if !is_unmigrated || state.level() < Level::V0_4 {
+    if !state.would_skip_migration(app, before) || state.level() < Level::V0_4 {
         return Some(Edit::Rollback(before));
     }
     let last_good = state.apps.get(app)?.last_good;
