@@ -1,6 +1,7 @@
 //! Releases of a Compose project, through the command line, on a cluster whose agents are simulated.
 
 mod cancelled;
+mod converted;
 mod lifecycle;
 mod mounts;
 mod resources;

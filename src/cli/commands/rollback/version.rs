@@ -16,27 +16,31 @@ use platformd_core::domain::AppId;
 /// Maximum number of events that `rollback` reads: enough for the deployments of the versions that it compares.
 const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
 
-/// Versions whose deployment failed or was cancelled, and that have not worked since. For deployments under older masters, only the
-/// history has them.
+/// The versions whose deployment failed or was cancelled.
+#[derive(Default)]
+pub(in crate::commands) struct Unsuccessful {
+    /// Those that the app kept, and that have worked, as a database's does in a failed release.
+    kept: BTreeSet<String>,
+    pub(in crate::commands) unproven: BTreeSet<String>,
+}
+
+/// For deployments under older masters, only the history has them.
 pub(in crate::commands) async fn unsuccessful_versions(
     master: &MasterClient,
     id: &AppId,
     recorded: &VersionList,
-) -> Result<BTreeSet<String>, ExitError> {
+) -> Result<Unsuccessful, ExitError> {
     let path = format!("/v1/events?app={id}&kind=deployment&limit={DEPLOYMENT_EVENTS_MAX}");
     let EventList::<Event> { events, .. } = get(master, &path).await?;
     let is_end =
         |event: &Event| ["deployment_failed", "deployment_cancelled"].contains(&event.event_type.as_str());
     let mut versions: BTreeSet<String> =
         events.into_iter().filter(is_end).map(|event| event.version).collect();
-    for outcome in &recorded.versions {
-        if outcome.has_worked {
-            versions.remove(&outcome.version);
-        } else if outcome.is_unsuccessful {
-            versions.insert(outcome.version.clone());
-        }
-    }
-    Ok(versions)
+    versions.extend(recorded.versions.iter().filter(|it| it.is_unsuccessful).map(|it| it.version.clone()));
+    let has_worked =
+        |version: &String| recorded.versions.iter().any(|it| it.version == *version && it.has_worked);
+    let (kept, unproven) = versions.into_iter().partition(has_worked);
+    Ok(Unsuccessful { kept, unproven })
 }
 
 /// The result of searching for the version that `rollback` restores.
@@ -66,21 +70,26 @@ pub(super) async fn find_rollback_target<'a>(
         !app.secrets.is_empty()
             && recorded.versions.iter().any(|it| it.version == version && it.has_other_secrets)
     };
-    let mut undone = None;
+    let (mut undone, mut kept) = (None, None);
     let earlier = versions.iter().filter(|version| **version < current);
     for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
         let is_same =
             earlier == latest && !images.are_different(version, current) && !has_other_secrets(version);
-        match (is_same, unsuccessful.contains(*version), undone) {
+        match (is_same, unsuccessful.unproven.contains(*version), undone) {
             (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
             (true, ..) => {}
             (false, true, _) => undone = undone.or(Some(*version)),
-            (false, false, _) => return Ok(RollbackTarget::Version(version, earlier)),
+            // Whether a rollback has just undone it shows only at the version before it.
+            (false, false, _) if unsuccessful.kept.contains(*version) => {
+                undone = undone.or(Some(*version));
+                kept = kept.or(Some(RollbackTarget::Version(version, earlier)));
+            }
+            (false, false, _) => return Ok(kept.unwrap_or(RollbackTarget::Version(version, earlier))),
         }
     }
     let text = format!(
         "{id} has no earlier definition that worked; 'platformd status {id}' lists its versions for --to VERSION"
     );
-    Err(ExitError::new(exit_code::FAILED, text))
+    kept.ok_or_else(|| ExitError::new(exit_code::FAILED, text))
 }

@@ -52,7 +52,7 @@ impl VersionHistory {
             // Empty if the version has been deleted meanwhile.
             let definition =
                 get(master, &format!("{}/versions/{version}", api_path(id))).await.unwrap_or_default();
-            let is_unsuccessful = unsuccessful.contains(&version);
+            let is_unsuccessful = unsuccessful.unproven.contains(&version);
             listed.push(ListedVersion { version, definition, is_unsuccessful });
         }
         let predecessor = if left_out > 0 { listed.pop().map(|earlier| earlier.definition) } else { None };

@@ -16,11 +16,9 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
             let config = state.current(app).map(|current| current.last_config_change);
             forget_unmigrated(state, app, |stored| Some(stored.last_config_change) == config);
         }
-        // A repeated rollback must not return to the version that the first one has undone.
-        let is_undone = start.is_rollback || change.same_as.is_some();
         let replaced = if state.awaits_migration(app) || state.lacks_successful_run(app, version) {
             ReplacedVersion::Unmigrated(state.lacked_migrations(app, version))
-        } else if state.is_last_good(app) && !is_undone {
+        } else if state.is_last_good(app) {
             ReplacedVersion::Worked
         } else {
             continue;
