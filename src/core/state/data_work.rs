@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow, InstanceRow};
-use crate::domain::{AppData, AppId, AppVersion, Completion, Goal, Level, RunSpec, TaskState, Timestamp};
+use crate::domain::{
+    AppData, AppId, AppVersion, Completion, Goal, Level, RunSpec, SpecChange, TaskState, Timestamp,
+};
 
 /// Work that takes longer is reported.
 const LONG_WORK: Duration = Duration::from_secs(60);
@@ -37,6 +39,16 @@ impl ClusterState {
     pub fn has_hidden_failed_run(&self, app: &AppId) -> bool {
         let is_stopped = self.current(app).is_some_and(|current| current.spec.instances == 0);
         self.is_finished_before_failed_run(app) || (is_stopped && self.has_failed_last_run(app))
+    }
+
+    /// Whether a migration had this definition before it first had the one that last ran on its present data.
+    pub fn is_older_than_last_run(&self, migration: &AppId, spec: &RunSpec) -> bool {
+        let first_use = |spec: &RunSpec| {
+            self.app_versions(migration).position(|(_, it)| spec.diff(&it.spec) != SpecChange::Replace)
+        };
+        let row = self.apps.get(migration).filter(|row| !row.has_unmigrated_data);
+        let last_run = row.and_then(|row| self.versions.get(&(migration.clone(), row.last_run?)));
+        last_run.and_then(|it| first_use(spec).zip(first_use(&it.spec))).is_some_and(|(own, last)| own < last)
     }
 
     /// Whether the app is a migration, and a task of its current configuration is live.

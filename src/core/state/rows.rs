@@ -179,6 +179,9 @@ pub struct AppRow {
     /// The latest run of a migration has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
+    /// The version of a migration whose run has ended last, with or without success (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_run: Option<SpecVersion>,
     /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmigrated_data: bool,

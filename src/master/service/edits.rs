@@ -259,6 +259,7 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     )?;
+    planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;

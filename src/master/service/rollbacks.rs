@@ -1,10 +1,10 @@
-//! Keeps a request for an earlier version from taking a migration for done that has not succeeded.
+//! What a request for an earlier version does to migrations: it takes none for done that has not succeeded.
 
 use super::groups::Edits;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange, SpecVersion};
-use platformd_core::planner::Edit;
 use platformd_core::planner::releases::undo_waiting_upgrade;
+use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
 /// # Errors
@@ -60,6 +60,25 @@ fn omits_run(
     is_rollback
         || changed.spec.instances == 0
         || state.current(app).is_some_and(|current| changed.spec.diff(&current.spec) != SpecChange::Replace)
+}
+
+/// A warning for each migration that would run on data that a later version of it has worked on. Some tools then undo that
+/// work, and others fail.
+pub(super) fn older_migrations(
+    state: &ClusterState,
+    edits: &Edits,
+    changes: &[AppChange],
+) -> Vec<(AppId, String)> {
+    let is_stopped = |app: &AppId| state.current(app).is_some_and(|current| current.spec.instances == 0);
+    let started =
+        changes.iter().filter(|change| replaces_instances(state, change) || is_stopped(&change.app));
+    let runs = started
+        .filter_map(|change| change.content.as_deref())
+        .filter(|it| it.is_migration() && it.spec.instances > 0);
+    let older = runs.filter(|it| state.is_older_than_last_run(&it.app, &it.spec) && !edits.make_rollback());
+    let describe =
+        |app: &AppId| format!("{app} runs in an earlier version than the one that last ran on its data");
+    older.map(|it| (it.app.clone(), describe(&it.app))).collect()
 }
 
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a

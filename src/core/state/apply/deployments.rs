@@ -280,6 +280,7 @@ fn record_change(
             unsuccessful: Vec::new(),
             autoscaling: None,
             has_failed_run: false,
+            last_run: None,
             has_unmigrated_data: false,
             awaited_migrations: BTreeMap::new(),
         });

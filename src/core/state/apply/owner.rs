@@ -34,6 +34,7 @@ pub(super) fn record_task_end(
             }
             super::rollouts::record_progress(state, &row.app);
             if state.current(&row.app).is_some_and(AppVersion::is_migration) {
+                record_last_run(state, row);
                 replaced_versions::record_run(state, &row.app);
                 awaited_migrations::release_dependents(state, &row.app);
             }
@@ -51,6 +52,14 @@ pub(super) fn record_task_end(
     }
 }
 
+fn record_last_run(state: &mut ClusterState, row: &InstanceRow) {
+    if state.level() >= Level::V0_4
+        && let Some(app) = state.apps.get_mut(&row.app)
+    {
+        app.last_run = Some(row.version);
+    }
+}
+
 /// A task that never started has changed no data, and one that a user has stopped starts again like any other.
 fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
     let has_run = task.started_at.is_some() || task.status.exit.is_some();
@@ -62,6 +71,7 @@ fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow
         && let Some(app) = state.apps.get_mut(&row.app)
     {
         app.has_failed_run = true;
+        record_last_run(state, row);
     }
     let Some(max_attempts) = state.max_attempts(row) else { return };
     // Otherwise a long run would leave no time for the next attempt.

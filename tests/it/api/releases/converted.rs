@@ -1,7 +1,18 @@
 //! Earlier versions of databases and migrations, on data that later ones have changed.
 
 use super::cancelled::shop_before_migration;
+use super::lifecycle::migrating_shop;
 use super::*;
+
+const WARNING: &str = "/shop/migrate runs in an earlier version than the one that last ran on its data";
+
+impl Shop {
+    async fn warns(&mut self, line: &str) -> bool {
+        let text = self.expect(&format!("{line} -d"), &["exit 0"]).await;
+        self.settle(None);
+        text.contains(WARNING)
+    }
+}
 
 #[tokio::test]
 async fn rollback_of_a_database_skips_no_kept_version_after_a_repeated_definition() {
@@ -24,4 +35,50 @@ async fn repeated_rollback_does_not_return_to_the_kept_version_that_it_has_undon
     shop.change("rollback shop/db", &["back to version"]).await;
     shop.change("rollback shop/db", &["already rolled back"]).await;
     assert_eq!(shop.spec("db").image(), Some("db:1"));
+}
+
+#[tokio::test]
+async fn warns_once_of_a_migration_that_is_older_than_its_data() {
+    for command in ["update shop/web -e X=1", "restart shop/migrate", "start shop/migrate"] {
+        let mut shop = Shop::released().await;
+        shop.edit(2, "");
+        assert!(!shop.warns("deploy .").await);
+        assert!(!shop.warns("rollback shop").await);
+        if command.starts_with("start") {
+            assert!(!shop.warns("stop shop/migrate").await);
+        }
+        assert!(shop.warns(command).await, "{command}");
+        assert!(!shop.warns("update shop/web -e X=2").await, "{command}");
+        assert!(!shop.warns("deploy .").await, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn warns_after_a_failed_migration_and_of_earlier_files() {
+    for command in ["deploy .", "deploy . --dry-run", "rollback shop/migrate --to 1"] {
+        let mut shop = migrating_shop("").await;
+        shop.settle(command.starts_with("deploy").then_some("migrate"));
+        shop.edit(1, "");
+        assert!(shop.warns(command).await, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn warns_of_a_migration_that_was_also_stopped_in_the_restored_release() {
+    let mut shop = Shop::released().await;
+    shop.change("stop shop/migrate", &[]).await;
+    shop.write("worker.yaml", &format!("name: shop\nservices:\n{WORKER}"));
+    shop.change("deploy worker.yaml", &["Release 2"]).await;
+    shop.change("start shop/migrate", &[]).await;
+    shop.release(2, "").await;
+    shop.change("stop shop/migrate", &[]).await;
+    shop.change("rollback shop --to 2", &[]).await;
+    assert!(shop.warns("start shop").await);
+}
+
+#[tokio::test]
+async fn does_not_warn_if_the_later_migration_never_ran() {
+    let mut shop = shop_before_migration().await;
+    shop.settle(Some("db"));
+    assert!(!shop.warns("update shop/web -e X=1").await);
 }
