@@ -36,6 +36,8 @@ const QUERY: &[Parameter] = &[
     ("host", STRING, "Only tasks on this host"),
     ("id", STRING, "Only apps whose path contains this"),
     ("index", NUMBER, "Wait until the result is newer than this X-Consul-Index"),
+    ("include", STRING, "With keepWriters: an app that goes back all the same. May be repeated"),
+    ("keepWriters", FLAG, "Leave the apps whose new version may have converted their data"),
     ("keepInstances", FLAG, "With a complete definition: keep the current number of instances"),
     ("keys", FLAG, "Only the names of all keys with this prefix"),
     ("kind", STRING, "Only events of these kinds, separated by commas"),

@@ -291,8 +291,29 @@ def retry_without_migration(pages):
         pages.wait("//dialog//*[@role='alert'][contains(., 'its migration /blog/migrate that has not succeeded')]")
         pages.confirm("Cancel")
     assert pages.api("GET", "/v2/apps/blog/web")["app"]["cmd"] == "exec sleep 1001"
-    pages.api("DELETE", "/v2/groups/blog")
     print("starts no version whose migration has failed")
+
+
+def undo_release(pages):
+    def release(number, **fields):
+        volume = {"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}
+        db = {"id": "db", "cmd": f"exec sleep 200{number}", "container": {"type": "MESOS", "volumes": [volume]}}
+        web = {"id": "web", "cmd": f"exec sleep 100{number}", "dependencies": ["db"], **fields}
+        pages.api("POST", "/v1/definitions", {"definitions": [{"id": "/wiki", "apps": [{**SMALL, **app} for app in (db, web)]}]})
+
+    def step():
+        return next((it["currentStep"] for it in pages.api("GET", "/v2/deployments") if "/wiki/web" in it["affectedApps"]), None)
+
+    release(1)
+    until("its end", lambda: step() is None)
+    release(2, constraints=[["hostname", "IS", "nowhere"]])
+    until("the database's upgrade", lambda: step() == 2)
+    pages.go("apps/wiki/web")
+    pages.click("//main//button[@data-do='cancelDeployment']")
+    pages.confirm("Roll back")
+    commands = [pages.api("GET", f"/v2/apps/wiki/{app}")["app"]["cmd"] for app in ("db", "web")]
+    assert commands == ["exec sleep 2002", "exec sleep 1001"], commands
+    print("undoes a release without taking back its database")
 
 
 def autoscale(pages):
@@ -421,6 +442,7 @@ def main():
         read_graphs(pages)
         watch_bad_canary(pages)
         retry_without_migration(pages)
+        undo_release(pages)
         switch_datacenters(pages)
     finally:
         pages.call("DELETE", "")

@@ -231,7 +231,7 @@ pub(crate) fn all() -> Vec<Route> {
             .ok("Deployments"),
         route("DELETE /v2/deployments/{deployment}", Deploy, deployments::cancel, "Undo a deployment")
             .scoped(Handler)
-            .query("force")
+            .query("force keepWriters include")
             .ok("Started")
             .or(202, "With force=true: cancelled, and nothing is undone", ""),
         route("GET /v2/queue", View, queue::list, "List pending instances")

@@ -92,6 +92,17 @@ impl ClusterState {
         new.filter_map(|row| row.task.as_ref()).any(|task| task.ready_at.is_some())
     }
 
+    /// The services with data whose new version was ready in this deployment, so that it may have converted that data.
+    pub fn upgraded_writers<'a>(&self, deployment: &'a DeploymentRow) -> Vec<&'a AppId> {
+        let steps = (0u32..).zip(&deployment.plan.steps);
+        let upgrades = steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app)));
+        let ready =
+            upgrades.filter(|(at, app)| *at < deployment.steps_done || self.was_new_instance_ready(app));
+        let is_writer =
+            |it: &AppVersion| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written);
+        ready.map(|(_, app)| app).filter(|app| self.current(app).is_some_and(is_writer)).collect()
+    }
+
     /// Whether `waitForDataWork` protects an instance from deadlines and health checks.
     pub fn has_data_work(&self, row: &InstanceRow) -> bool {
         let spec = self.effective_spec(row).filter(|spec| spec.upgrade.options.waits_for_data_work());

@@ -1,18 +1,31 @@
 //! Cancels, promotes and pauses deployments.
 
+use std::collections::BTreeSet;
+
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::Edits;
 use super::{
     Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization, rollbacks,
 };
-use platformd_core::domain::{DeploymentId, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, Timestamp};
 use platformd_core::planner;
 use platformd_core::state::{AppChangeRecord, ClusterState, Command, DeploymentRow, Refusal};
 
+/// What happens to the apps of a deployment that is cancelled.
+#[derive(Clone, Debug)]
+pub enum Cancel {
+    /// They stay as they are.
+    Force,
+    /// All go back.
+    Undo,
+    /// Those stay whose new version may have converted their data, unless they are included. The others go back.
+    KeepWriters { include: Vec<AppId> },
+}
+
 impl ClusterService {
-    /// Starts a deployment that restores the apps as they were before deployment `id`. With `force`, ends the
-    /// deployment and leaves the apps as they are; returns `None` then.
+    /// Starts a deployment that restores the apps as they were before deployment `id`. [`Cancel::Force`] only ends the
+    /// deployment, and returns `None`.
     ///
     /// # Errors
     /// `NotFound` if the deployment is not running, and every error of [`ClusterService::edit_apps`].
@@ -20,18 +33,21 @@ impl ClusterService {
         &self,
         caller: &Caller,
         id: &DeploymentId,
-        force: bool,
+        cancel: Cancel,
     ) -> Result<Option<StartedDeployment>, ServiceError> {
         let state = self.store.snapshot();
         let missing = || ServiceError::NotFound(format!("DeploymentPlan {id} does not exist"));
         let row = state.deployments.get(id).ok_or_else(missing)?;
         authorization::deployment(&caller.access, &state, row)?;
-        if force {
-            self.end_deployment(caller, id).await?;
-            return Ok(None);
-        }
+        let kept = match cancel {
+            Cancel::Force => return self.end_deployment(caller, id).await.map(|()| None),
+            Cancel::Undo => BTreeSet::new(),
+            Cancel::KeepWriters { include } => {
+                converted_apps(&state, row).filter(|app| !include.contains(app)).collect()
+            }
+        };
         let options = WriteOptions { force: true, caller: caller.clone(), ..WriteOptions::default() };
-        let change = Change::Undo(rollback_edits(&state, row));
+        let change = Change::Undo(rollback_edits(&state, row, &kept));
         let request = ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options };
         let started = self.changes.record(request).await?;
         // Starting the rollback cancels the deployment, unless the rollback has no steps. Then end it here.
@@ -104,9 +120,25 @@ impl ClusterService {
     }
 }
 
+/// The services whose new version may have converted their data, or is doing so.
+fn converted_apps<'a>(state: &'a ClusterState, row: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
+    // Many databases convert their files before they are ready.
+    let is_converting = |app: &&AppId| {
+        state.current(app).is_some_and(|current| current.spec.is_writing_service())
+            && state.app_instances(app).any(|row| row.is_live() && !state.is_outdated(row))
+    };
+    let created = row.changes.iter().filter(|change| change.before.is_none()).map(|change| &change.app);
+    row.plan.upgraded_apps().chain(created).filter(is_converting).chain(state.upgraded_writers(row))
+}
+
 /// Restores apps and groups that the deployment changed and removes those that it created. Keeps later changes of groups.
-fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
+fn rollback_edits(state: &ClusterState, row: &DeploymentRow, kept: &BTreeSet<&AppId>) -> Edits {
     let edit = |change: &AppChangeRecord| match change.before {
+        // As a part of the rollback, it finishes its upgrade.
+        _ if kept.contains(&change.app) => {
+            let (row, current) = state.apps.get(&change.app).zip(state.current(&change.app))?;
+            Some(Edit::Restore { spec: Box::new(current.spec.clone()), version: row.version })
+        }
         Some(before) => rollbacks::undo(state, &change.app, before),
         None => Some(Edit::Remove),
     };

@@ -67,6 +67,7 @@ pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCert
 use change_queue::ChangeQueue;
 pub use datacenters::check_new_link;
 pub use definitions::{AppPreview, Preview, version_outcomes};
+pub use deployments::Cancel;
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use edits::describe_abort;
 pub use error::ServiceError;

@@ -10,7 +10,7 @@ import { scope } from './session.js';
 export const whatIf = (question) => request('POST', '/v1/what-if', question);
 
 /** Instances that would be pending because of a change, as text: "3 of /shop/cart". */
-export const describeNewlyPending = ({ apps }) => apps.filter((it) => it.newlyUnplaced > (it.lost ?? 0)).map((it) => `${it.newlyUnplaced - (it.lost ?? 0)} of ${it.app}`).join(', ');
+const describeNewlyPending = ({ apps }) => apps.filter((it) => it.newlyUnplaced > (it.lost ?? 0)).map((it) => `${it.newlyUnplaced - (it.lost ?? 0)} of ${it.app}`).join(', ');
 
 const sum = (changes) => changes.reduce((total, it) => total + it.instances, 0);
 
@@ -52,6 +52,8 @@ const READ_ONLY = ['version', 'versionInfo', 'ports', 'uris', 'lastTaskFailure',
 export const definitionOf = (app) => Object.fromEntries(Object.entries(app).filter(([name]) => !READ_ONLY.includes(name)));
 
 const OUTPUT_LINES_SHOWN = 500;
+
+const steer = (verb, id, app) => () => ({ method: 'POST', path: `/v1/deployments/${id}/${verb}`, cli: `platformd ${verb} ${app}` });
 
 export const actions = {
   async showOutput({ task }) {
@@ -119,9 +121,9 @@ export const actions = {
 
   cancelDeployment({ id, app }) {
     confirmAction({
-      title: `Roll back ${app}?`, text: 'This undoes the whole deployment, databases too.',
+      title: `Roll back ${app}?`, text: 'This undoes the deployment. Other databases keep a version that has started.',
       label: 'Roll back', done: `Rolling back ${app}`,
-      toRequest: () => ({ method: 'DELETE', path: `/v2/deployments/${id}`, cli: `platformd rollback ${app}` }),
+      toRequest: () => ({ method: 'DELETE', path: `/v2/deployments/${id}?keepWriters=true&include=${app}`, cli: `platformd rollback ${app}` }),
     });
   },
 
@@ -129,7 +131,7 @@ export const actions = {
     confirmAction({
       title: `Promote the new version of ${app}?`, text: 'All requests go to the new version at once. Old instances stop when their open requests have ended.',
       label: 'Promote', done: `Promoted ${app}`,
-      toRequest: () => ({ method: 'POST', path: `/v1/deployments/${id}/promote`, cli: `platformd promote ${app}` }),
+      toRequest: steer('promote', id, app),
     });
   },
 
@@ -137,7 +139,7 @@ export const actions = {
     confirmAction({
       title: `Pause the upgrade of ${app}?`, text: 'It starts, moves and stops nothing until you resume it. Lost instances are replaced, and a version that fails is rolled back.',
       label: 'Pause', done: `Paused the upgrade of ${app}`,
-      toRequest: () => ({ method: 'POST', path: `/v1/deployments/${id}/pause`, cli: `platformd pause ${app}` }),
+      toRequest: steer('pause', id, app),
     });
   },
 
@@ -145,7 +147,7 @@ export const actions = {
     confirmAction({
       title: `Resume the upgrade of ${app}?`, text: 'It continues where it was paused.',
       label: 'Resume', done: `Resumed the upgrade of ${app}`,
-      toRequest: () => ({ method: 'POST', path: `/v1/deployments/${id}/resume`, cli: `platformd resume ${app}` }),
+      toRequest: steer('resume', id, app),
     });
   },
 

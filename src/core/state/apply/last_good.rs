@@ -1,6 +1,6 @@
 //! Records the version to which a failed upgrade of an app returns.
 
-use crate::domain::{AppData, Level};
+use crate::domain::Level;
 use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment};
 
 pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
@@ -33,16 +33,8 @@ pub(super) fn keep_working_versions(state: &mut ClusterState, start: &StartDeplo
 
 /// A new version that was ready may have converted its data, so no later failure may take the app back to the one before.
 pub(super) fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
-    let steps = (0u32..).zip(&cancelled.plan.steps);
-    for (at, app) in steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app))) {
-        let was_ready = at < cancelled.steps_done || state.was_new_instance_ready(app);
-        let is_writer = state
-            .current(app)
-            .is_some_and(|it| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written));
-        if was_ready
-            && is_writer
-            && let Some(row) = state.apps.get_mut(app)
-        {
+    for app in state.upgraded_writers(cancelled) {
+        if let Some(row) = state.apps.get_mut(app) {
             row.last_good = Some(row.version);
         }
     }

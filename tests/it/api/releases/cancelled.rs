@@ -14,9 +14,13 @@ impl Shop {
     }
 
     pub(super) async fn undo(&mut self) {
+        self.undo_with("", 200).await;
+    }
+
+    pub(super) async fn undo_with(&mut self, query: &str, status: u16) {
         let api = self.api();
         let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
-        api.delete(&format!("/v2/deployments/{deployment}")).await.expect_status(200);
+        api.delete(&format!("/v2/deployments/{deployment}?{query}")).await.expect_status(status);
         self.cluster.state = (*api.state()).clone();
         self.settle(None);
     }
@@ -277,10 +281,7 @@ async fn project_that_was_stopped_during_its_migration_starts_with_it() {
     shop.expect("status shop", &["its last run failed or was aborted"]).await;
     shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
     shop.expect("start shop -d", &["exit 0"]).await;
-    while shop.live("migrate").is_empty() {
-        shop.cluster.apply_agent_updates();
-        shop.step();
-    }
+    shop.run_until_migration();
     assert_eq!(shop.started("web"), []);
     shop.settle(None);
     assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:2"), 1));
@@ -432,10 +433,7 @@ async fn update_does_not_start_a_service_after_the_files_before_it_were_deployed
 async fn rollback_of_a_database_returns_to_the_version_that_an_unfinished_release_left() {
     for end in ["failure", "cancel", "rollback shop"] {
         let mut shop = shop_before_migration().await;
-        while shop.live("migrate").is_empty() {
-            shop.cluster.apply_agent_updates();
-            shop.step();
-        }
+        shop.run_until_migration();
         match end {
             "cancel" => shop.cancel().await,
             "failure" => {}

@@ -7,6 +7,13 @@ use super::*;
 const WARNING: &str = "/shop/migrate runs in an earlier version than the one that last ran on its data";
 
 impl Shop {
+    pub(super) fn run_until_migration(&mut self) {
+        while self.live("migrate").is_empty() {
+            self.cluster.apply_agent_updates();
+            self.step();
+        }
+    }
+
     async fn warns(&mut self, line: &str) -> bool {
         let text = self.expect(&format!("{line} -d"), &["exit 0"]).await;
         self.settle(None);
@@ -35,6 +42,67 @@ async fn repeated_rollback_does_not_return_to_the_kept_version_that_it_has_undon
     shop.change("rollback shop/db", &["back to version"]).await;
     shop.change("rollback shop/db", &["already rolled back"]).await;
     assert_eq!(shop.spec("db").image(), Some("db:1"));
+}
+
+#[tokio::test]
+async fn undo_keeps_a_database_that_was_ready_if_it_is_asked_to() {
+    for (query, was_ready, image) in [
+        ("keepWriters=true&include=/shop/web", true, "db:2"),
+        ("keepWriters=true&include=/shop/db", true, "db:1"),
+        ("keepWriters=true", false, "db:1"),
+        ("", true, "db:1"),
+    ] {
+        let mut shop = shop_before_migration().await;
+        if was_ready {
+            shop.run_until_migration();
+        }
+        let db = shop.started("db");
+        shop.undo_with(query, 200).await;
+        let images = ["db", "migrate", "web"].map(|it| shop.spec(it).image().unwrap().to_owned());
+        assert_eq!(images, [image, "web:1", "web:1"], "{query}");
+        assert!(image == "db:1" || shop.started("db") == db, "the database has restarted");
+    }
+}
+
+#[tokio::test]
+async fn undo_lets_a_database_finish_converting_its_data() {
+    let mut shop = Shop::of(
+        "  db: {image: 'db:$TAG', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
+  web: {image: 'web:$TAG', restart: always, depends_on: {db: {condition: service_healthy}}}",
+    );
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    let new = |shop: &Shop| shop.live("db").into_iter().find(|row| !shop.cluster.state.is_outdated(row));
+    while new(&shop).is_none() {
+        shop.cluster.apply_agent_updates();
+        shop.step();
+    }
+    let row = new(&shop).unwrap();
+    shop.cluster.start_unready(&row.id);
+    assert!(!shop.cluster.state.was_new_instance_ready(&id("db")));
+
+    shop.undo_with("keepWriters=true", 200).await;
+    assert_eq!(new(&shop).unwrap().task.unwrap().id, row.task.unwrap().id);
+    assert_eq!((shop.spec("db").image(), shop.spec("web").image()), (Some("db:2"), Some("web:1")));
+}
+
+#[tokio::test]
+async fn undo_keeps_a_new_database_that_has_started() {
+    let mut shop = Shop::at(Level::LATEST);
+    shop.begin(1).await;
+    shop.run_until_migration();
+    let db = shop.started("db");
+    shop.undo_with("keepWriters=true", 200).await;
+    assert_eq!((shop.started("db"), shop.has("migrate"), shop.has("web")), (db, false, false));
+}
+
+#[tokio::test]
+async fn undo_changes_nothing_if_a_parameter_is_invalid() {
+    for query in ["keepWriters=true&include=/Shop/d_b", "keepWriters=1", "keepWriters"] {
+        let mut shop = shop_before_migration().await;
+        shop.undo_with(query, 400).await;
+        assert_eq!(shop.spec("web").image(), Some("web:2"));
+    }
 }
 
 #[tokio::test]
