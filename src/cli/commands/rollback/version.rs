@@ -74,8 +74,10 @@ pub(super) async fn find_rollback_target<'a>(
     let earlier = versions.iter().filter(|version| **version < current);
     for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
-        let is_same =
-            earlier == latest && !images.are_different(version, current) && !has_other_secrets(version);
+        // The rollback of a kept version may have left the current secrets.
+        let is_same = earlier == latest
+            && !images.are_different(version, current)
+            && (kept.is_some() || !has_other_secrets(version));
         match (is_same, unsuccessful.unproven.contains(*version), undone) {
             (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
             (true, ..) => {}

@@ -37,11 +37,15 @@ async fn rollback_of_a_database_skips_no_kept_version_after_a_repeated_definitio
 
 #[tokio::test]
 async fn repeated_rollback_does_not_return_to_the_kept_version_that_it_has_undone() {
-    let mut shop = shop_before_migration().await;
-    shop.settle(Some("migrate"));
-    shop.change("rollback shop/db", &["back to version"]).await;
-    shop.change("rollback shop/db", &["already rolled back"]).await;
-    assert_eq!(shop.spec("db").image(), Some("db:1"));
+    for variables in ["DB=2", "DB=2\nDB_PASSWORD=two"] {
+        let mut shop = Shop::released().await;
+        shop.edit(2, variables);
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.settle(Some("migrate"));
+        shop.change("rollback shop/db", &["back to version"]).await;
+        shop.change("rollback shop/db", &["already rolled back"]).await;
+        assert_eq!(shop.spec("db").image(), Some("db:1"));
+    }
 }
 
 #[tokio::test]
