@@ -41,14 +41,26 @@ impl ClusterState {
         self.is_finished_before_failed_run(app) || (is_stopped && self.has_failed_last_run(app))
     }
 
-    /// Whether a migration had this definition before it first had the one that last ran on its present data.
+    /// Whether a migration had this definition before it first had the one that last ran on its present data. If their images
+    /// differ, these decide, since an old image with a new variable is still old.
     pub fn is_older_than_last_run(&self, migration: &AppId, spec: &RunSpec) -> bool {
-        let first_use = |spec: &RunSpec| {
-            self.app_versions(migration).position(|(_, it)| spec.diff(&it.spec) != SpecChange::Replace)
-        };
         let row = self.apps.get(migration).filter(|row| !row.has_unmigrated_data);
-        let last_run = row.and_then(|row| self.versions.get(&(migration.clone(), row.last_run?)));
-        last_run.and_then(|it| first_use(spec).zip(first_use(&it.spec))).is_some_and(|(own, last)| own < last)
+        let is_running = |row: &&InstanceRow| {
+            row.task.as_ref().is_some_and(|task| task.status.state == TaskState::Running)
+        };
+        let running = self.app_instances(migration).filter(is_running).map(|row| row.version).max();
+        let last = row.and_then(|row| self.versions.get(&(migration.clone(), running.or(row.last_run)?)));
+        let Some(last) = last.map(|it| &it.spec) else { return false };
+        let is_same = |one: &RunSpec, other: &RunSpec| {
+            if spec.image() == last.image() {
+                one.diff(other) != SpecChange::Replace
+            } else {
+                one.image() == other.image()
+            }
+        };
+        let first_use =
+            |spec: &RunSpec| self.app_versions(migration).position(|(_, it)| is_same(spec, &it.spec));
+        first_use(spec).zip(first_use(last)).is_some_and(|(own, last)| own < last)
     }
 
     /// Whether the app is a migration, and a task of its current configuration is live.

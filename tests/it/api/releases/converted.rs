@@ -154,3 +154,20 @@ async fn does_not_warn_if_the_later_migration_never_ran() {
     shop.settle(Some("db"));
     assert!(!shop.warns("update shop/web -e X=1").await);
 }
+
+#[tokio::test]
+async fn warns_if_the_later_migration_is_still_running() {
+    let mut shop = migrating_shop("").await;
+    shop.cluster.start_unready(&shop.live("migrate")[0].id);
+    shop.edit(1, "");
+    assert!(shop.warns("deploy . --force").await);
+}
+
+#[tokio::test]
+async fn an_updated_migration_is_as_old_as_its_image() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    shop.change("rollback shop", &[]).await;
+    assert!(shop.warns("update shop/migrate -e X=1").await);
+    assert!(!shop.warns("deploy .").await);
+}
