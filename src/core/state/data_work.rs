@@ -110,9 +110,10 @@ impl ClusterState {
         let upgrades = steps.flat_map(|(at, step)| step.upgraded_apps().map(move |app| (at, app)));
         let ready =
             upgrades.filter(|(at, app)| *at < deployment.steps_done || self.was_new_instance_ready(app));
-        let is_writer =
-            |it: &AppVersion| !it.is_migration() && it.spec.data().is_some_and(AppData::is_written);
-        ready.map(|(_, app)| app).filter(|app| self.current(app).is_some_and(is_writer)).collect()
+        ready
+            .map(|(_, app)| app)
+            .filter(|app| self.current(app).is_some_and(AppVersion::is_service_with_data))
+            .collect()
     }
 
     /// Whether `waitForDataWork` protects an instance from deadlines and health checks.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Absence, ClusterState, InstanceRow, LostVolume, PersistentVolume, Table};
-use crate::domain::{AgentId, AppId, AppVersion, Backup, InstanceId, Level, Timestamp};
+use crate::domain::{AgentId, AppData, AppId, AppVersion, Backup, InstanceId, Level, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -129,6 +129,11 @@ impl Recovery {
 impl AppVersion {
     pub fn is_migration(&self) -> bool {
         self.spec.is_migration()
+    }
+
+    /// Whether it writes data, and is no migration.
+    pub fn is_service_with_data(&self) -> bool {
+        !self.is_migration() && self.spec.data().is_some_and(AppData::is_written)
     }
 }
 

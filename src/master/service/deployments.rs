@@ -8,7 +8,7 @@ use super::groups::Edits;
 use super::{
     Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization, rollbacks,
 };
-use platformd_core::domain::{AppId, DeploymentId, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, TaskState, Timestamp};
 use platformd_core::planner;
 use platformd_core::state::{AppChangeRecord, ClusterState, Command, DeploymentRow, Refusal};
 
@@ -122,10 +122,14 @@ impl ClusterService {
 
 /// The services whose new version may have converted their data, or is doing so.
 fn converted_apps<'a>(state: &'a ClusterState, row: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
-    // Many databases convert their files before they are ready.
-    let is_converting = |app: &&AppId| {
+    // Many databases convert their files before they are ready. One that has failed goes back, as it would by itself.
+    let is_running = |app: &AppId| {
+        let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
+        new.filter_map(|row| row.task.as_ref()).any(|task| task.status.state == TaskState::Running)
+    };
+    let is_converting = move |app: &&AppId| {
         state.current(app).is_some_and(|current| current.spec.is_writing_service())
-            && state.app_instances(app).any(|row| row.is_live() && !state.is_outdated(row))
+            && (is_running(app) || row.remaining_apps().all(|other| other != *app))
     };
     let created = row.changes.iter().filter(|change| change.before.is_none()).map(|change| &change.app);
     row.plan.upgraded_apps().chain(created).filter(is_converting).chain(state.upgraded_writers(row))
@@ -147,5 +151,12 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow, kept: &BTreeSet<&Ap
     let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
     let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());
     let groups = unchanged_since.map(|change| (change.group.clone(), change.before.clone())).collect();
-    Edits { apps, groups, include_app_in_errors: true, ..Edits::default() }
+    let note = |app: &&AppId| {
+        let text = format!(
+            "{app} is not rolled back, since it may have converted its data; 'platformd rollback {app}' does that"
+        );
+        ((*app).clone(), text)
+    };
+    let notes = kept.iter().map(note).collect();
+    Edits { apps, groups, notes, include_app_in_errors: true, ..Edits::default() }
 }

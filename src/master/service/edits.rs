@@ -240,7 +240,10 @@ pub(super) fn plan(
             current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
         planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
         planned.warnings.extend(state.late_pull_warning(app, &spec).map(|warning| (app.clone(), warning)));
-        targets.push((app.clone(), Some((spec, is_replaced))));
+        // A rollback that leaves an app in its new version must finish that upgrade.
+        let is_resumed = matches!(edit, Edit::Restore { .. })
+            && state.apps.get(app).is_some_and(|row| row.rollout.is_some());
+        targets.push((app.clone(), Some((spec, is_replaced || is_resumed))));
     }
     super::projects::repeat_steps(
         access,

@@ -121,7 +121,7 @@ export const actions = {
 
   cancelDeployment({ id, app }) {
     confirmAction({
-      title: `Roll back ${app}?`, text: 'This undoes the deployment. Other databases keep a version that has started.',
+      title: `Roll back ${app}?`, text: 'This undoes the deployment, even if this app has converted data. Other databases keep a version that runs.',
       label: 'Roll back', done: `Rolling back ${app}`,
       toRequest: () => ({ method: 'DELETE', path: `/v2/deployments/${id}?keepWriters=true&include=${app}`, cli: `platformd rollback ${app}` }),
     });

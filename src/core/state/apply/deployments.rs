@@ -142,6 +142,9 @@ fn end(
     if outcome == DeploymentOutcome::Cancelled && state.level() >= Level::V0_4 {
         last_good::keep_upgraded_writers(state, &row);
     }
+    if outcome == DeploymentOutcome::Succeeded && row.is_rollback && state.level() >= Level::V0_4 {
+        last_good::keep_awaited_writers(state, &row);
+    }
     let is_upgraded_next =
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
     for app in row.plan.upgraded_apps() {

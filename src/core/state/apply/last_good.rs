@@ -1,6 +1,6 @@
 //! Records the version to which a failed upgrade of an app returns.
 
-use crate::domain::Level;
+use crate::domain::{AppVersion, Level};
 use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment};
 
 pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
@@ -35,6 +35,19 @@ pub(super) fn keep_working_versions(state: &mut ClusterState, start: &StartDeplo
 pub(super) fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &DeploymentRow) {
     for app in state.upgraded_writers(cancelled) {
         if let Some(row) = state.apps.get_mut(app) {
+            row.last_good = Some(row.version);
+        }
+    }
+}
+
+/// A rollback has no change for a writer that it leaves in its new version, but waits until that is ready.
+pub(super) fn keep_awaited_writers(state: &mut ClusterState, rollback: &DeploymentRow) {
+    for app in rollback.plan.affected_apps() {
+        if state.current(&app).is_some_and(AppVersion::is_service_with_data)
+            && state.was_new_instance_ready(&app)
+            && !state.has_unfinished_upgrade(&app)
+            && let Some(row) = state.apps.get_mut(&app)
+        {
             row.last_good = Some(row.version);
         }
     }

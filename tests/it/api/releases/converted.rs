@@ -68,26 +68,74 @@ async fn undo_keeps_a_database_that_was_ready_if_it_is_asked_to() {
     }
 }
 
-#[tokio::test]
-async fn undo_lets_a_database_finish_converting_its_data() {
+/// Its second release has placed the instance of the database that is returned.
+async fn shop_with_new_database() -> (Shop, InstanceId) {
     let mut shop = Shop::of(
         "  db: {image: 'db:$TAG', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
   web: {image: 'web:$TAG', restart: always, depends_on: {db: {condition: service_healthy}}}",
     );
     shop.release(1, "").await;
     shop.begin(2).await;
-    let new = |shop: &Shop| shop.live("db").into_iter().find(|row| !shop.cluster.state.is_outdated(row));
-    while new(&shop).is_none() {
+    loop {
+        if let Some(new) = shop.live("db").into_iter().find(|row| !shop.cluster.state.is_outdated(row)) {
+            return (shop, new.id);
+        }
         shop.cluster.apply_agent_updates();
         shop.step();
     }
-    let row = new(&shop).unwrap();
-    shop.cluster.start_unready(&row.id);
-    assert!(!shop.cluster.state.was_new_instance_ready(&id("db")));
+}
 
+#[tokio::test]
+async fn database_that_a_rollback_has_let_convert_its_data_stays_upgraded() {
+    for is_undone in [true, false] {
+        let (mut shop, db) = shop_with_new_database().await;
+        shop.cluster.start_unready(&db);
+        if is_undone {
+            shop.undo_with("keepWriters=true", 200).await;
+        } else {
+            shop.change("rollback shop", &[]).await;
+        }
+        assert_eq!((shop.started("db"), shop.spec("web").image()), (vec![db.clone()], Some("web:1")));
+
+        shop.cluster.report_state(&db, TaskState::Failed);
+        shop.run_with(&[]);
+        shop.begin(3).await;
+        shop.settle(Some("db"));
+        assert_eq!(shop.spec("db").image(), Some("db:2"), "{is_undone}");
+    }
+}
+
+#[tokio::test]
+async fn undo_takes_back_a_database_that_has_not_run() {
+    let (mut shop, _) = shop_with_new_database().await;
     shop.undo_with("keepWriters=true", 200).await;
-    assert_eq!(new(&shop).unwrap().task.unwrap().id, row.task.unwrap().id);
-    assert_eq!((shop.spec("db").image(), shop.spec("web").image()), (Some("db:2"), Some("web:1")));
+    assert_eq!(shop.spec("db").image(), Some("db:1"));
+}
+
+#[tokio::test]
+async fn undo_finishes_the_upgrade_of_a_kept_app_outside_a_project() {
+    let mut shop = Shop::at(Level::LATEST);
+    let define = |shop: &Shop, tag: u32| {
+        let volume = json!({"containerPath": "/data", "hostPath": "/srv/db", "mode": "RW"});
+        let db = json!({
+            "id": "db", "instances": 3, "upgradeStrategy": {"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0},
+            "container": {"docker": {"image": format!("db:{tag}")}, "volumes": [volume]},
+        });
+        let web = json!({"id": "web", "cmd": format!("web {tag}"), "dependencies": ["db"]});
+        shop.write("shop.json", &json!({"id": "/shop", "apps": [db, web]}).to_string());
+    };
+    define(&shop, 1);
+    shop.change("deploy shop.json", &[]).await;
+    define(&shop, 2);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    while !shop.cluster.state.was_new_instance_ready(&id("db")) {
+        shop.step();
+        shop.cluster.apply_agent_updates();
+    }
+    assert!(shop.cluster.state.has_outdated_instances(&id("db")));
+    shop.undo_with("keepWriters=true", 200).await;
+    assert_eq!(shop.spec("db").image(), Some("db:2"));
+    assert!(!shop.cluster.state.has_outdated_instances(&id("db")));
 }
 
 #[tokio::test]
