@@ -150,9 +150,14 @@ async fn undo_keeps_a_new_database_that_has_started() {
 
 #[tokio::test]
 async fn undo_changes_nothing_if_a_parameter_is_invalid() {
-    for query in ["keepWriters=true&include=/Shop/d_b", "keepWriters=1", "keepWriters"] {
+    for (query, status) in [
+        ("keepWriters=true&include=/Shop/d_b", 400),
+        ("keepWriters=true&include=db", 422),
+        ("keepWriters=1", 400),
+        ("keepWriters", 400),
+    ] {
         let mut shop = shop_before_migration().await;
-        shop.undo_with(query, 400).await;
+        shop.undo_with(query, status).await;
         assert_eq!(shop.spec("web").image(), Some("web:2"));
     }
 }
