@@ -31,7 +31,7 @@ async fn rollback_of_a_database_skips_no_kept_version_after_a_repeated_definitio
     shop.expect("deploy . -d", &["exit 0"]).await;
     shop.settle(Some("migrate"));
     shop.release(3, "DB=3").await;
-    shop.change("rollback shop/db", &[]).await;
+    shop.change("rollback shop/db", &["the earlier version may be unable to read it"]).await;
     assert_eq!(shop.spec("db").image(), Some("db:2"));
 }
 
