@@ -232,7 +232,7 @@ async fn follow_automatic(
     flags: &RollbackFlags,
 ) -> Result<(), ExitError> {
     print(&format!(
-        "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION goes further back\n"
+        "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION chooses that version, or an earlier one\n"
     ))?;
     // The automatic rollback may not have finished.
     if let Some(running) = app.running_deployment()
