@@ -41,8 +41,7 @@ impl ClusterState {
         self.is_finished_before_failed_run(app) || (is_stopped && self.has_failed_last_run(app))
     }
 
-    /// Whether a migration had this definition before it first had the one that last ran on its present data. If their images
-    /// differ, these decide, since an old image with a new variable is still old.
+    /// Whether a migration's definition is older than the one that last ran on its present data.
     pub fn is_older_than_last_run(&self, migration: &AppId, spec: &RunSpec) -> bool {
         let row = self.apps.get(migration).filter(|row| !row.has_unmigrated_data);
         let is_running = |row: &&InstanceRow| {
@@ -50,7 +49,12 @@ impl ClusterState {
         };
         let running = self.app_instances(migration).filter(is_running).map(|row| row.version).max();
         let last = row.and_then(|row| self.versions.get(&(migration.clone(), running.or(row.last_run)?)));
-        let Some(last) = last.map(|it| &it.spec) else { return false };
+        last.is_some_and(|last| self.is_older_definition(migration, spec, &last.spec))
+    }
+
+    /// Whether an app had `spec` before it first had `last`. If their images differ, these decide, since an old image with a
+    /// new variable is still old.
+    pub fn is_older_definition(&self, app: &AppId, spec: &RunSpec, last: &RunSpec) -> bool {
         let is_same = |one: &RunSpec, other: &RunSpec| {
             if spec.image() == last.image() {
                 one.diff(other) != SpecChange::Replace
@@ -58,8 +62,7 @@ impl ClusterState {
                 one.image() == other.image()
             }
         };
-        let first_use =
-            |spec: &RunSpec| self.app_versions(migration).position(|(_, it)| is_same(spec, &it.spec));
+        let first_use = |spec: &RunSpec| self.app_versions(app).position(|(_, it)| is_same(spec, &it.spec));
         first_use(spec).zip(first_use(last)).is_some_and(|(own, last)| own < last)
     }
 

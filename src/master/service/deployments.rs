@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::change_queue::{Change, ChangeRequest};
-use super::edits::InstancesToKill;
+use super::edits::{InstancesToKill, describe_abort};
 use super::groups::Edits;
 use super::{
     Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization, rollbacks,
@@ -165,6 +165,7 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow, kept: &BTreeSet<&Ap
         );
         ((*app).clone(), text)
     };
-    let notes = kept.iter().map(note).collect();
+    let aborted = row.changes.iter().map(|change| &change.app).filter(|app| state.has_running_migration(app));
+    let notes = kept.iter().map(note).chain(aborted.map(|app| (app.clone(), describe_abort(app)))).collect();
     Edits { apps, groups, notes, include_app_in_errors: true, ..Edits::default() }
 }

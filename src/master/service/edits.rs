@@ -263,6 +263,7 @@ pub(super) fn plan(
         &mut planned.changes,
     )?;
     planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
+    planned.warnings.extend(super::rollbacks::older_writers(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;

@@ -170,12 +170,6 @@ fn roll_back_app(
     spec.reset_keys();
     let edit = Edit::Redefine { spec: Box::new(spec), images_of: Some(version) };
     let (mut edits, mut notes) = (vec![(app.clone(), edit)], Vec::new());
-    let is_earlier = state.current(app).is_some_and(|current| version < current.last_config_change);
-    if is_earlier && state.current(app).is_some_and(|current| current.spec.is_writing_service()) {
-        let note =
-            format!("{app} writes data, which stays as it is; the earlier version may be unable to read it");
-        notes.push((app.clone(), note));
-    }
     // This ends the app's deployment, which is all that keeps new versions away from data that is not converted.
     let waiting = state.app_deployments(app).flat_map(|row| migrations_and_dependents(state, row));
     // Once a migration is back at a version that has finished, nothing says that these still need it.
@@ -189,8 +183,8 @@ fn roll_back_app(
         }
     }
     // Otherwise the failure of that migration would undo the rollback, although an earlier version does not need it.
-    let is_rollback =
-        edits.iter().any(|(other, _)| other != app && state.has_running_migration(other)) && is_earlier;
+    let is_rollback = edits.iter().any(|(other, _)| other != app && state.has_running_migration(other))
+        && state.current(app).is_some_and(|current| version < current.last_config_change);
     Ok(Edits { notes, is_rollback, ..Edits::of_apps(state, edits) })
 }
 

@@ -1,4 +1,4 @@
-//! What a request for an earlier version does to migrations: it takes none for done that has not succeeded.
+//! Checks requests for an earlier version: none takes a migration for done that has not succeeded, or meets newer data unannounced.
 
 use super::groups::Edits;
 use super::{ServiceError, authorization};
@@ -78,6 +78,33 @@ pub(super) fn older_migrations(
     let older = runs.filter(|it| state.is_older_than_last_run(&it.app, &it.spec) && !edits.make_rollback());
     let describe =
         |app: &AppId| format!("{app} runs in an earlier version than the one that last ran on its data");
+    older.map(|it| (it.app.clone(), describe(&it.app))).collect()
+}
+
+/// A warning for each writer that gets an earlier version: by a rollback, or by a definition with an earlier image.
+pub(super) fn older_writers(
+    state: &ClusterState,
+    edits: &Edits,
+    changes: &[AppChange],
+) -> Vec<(AppId, String)> {
+    let is_older = |new: &&AppVersion| {
+        let Some(current) = state.current(&new.app).filter(|it| it.spec.is_writing_service()) else {
+            return false;
+        };
+        let edit = edits.apps.iter().find(|(app, _)| *app == new.app);
+        match edit.and_then(|(_, edit)| edit.restored_version()) {
+            Some(version) => version < current.last_config_change,
+            None => {
+                new.spec.image() != current.spec.image()
+                    && state.is_older_definition(&new.app, &new.spec, &current.spec)
+            }
+        }
+    };
+    let replaced = changes.iter().filter(|change| replaces_instances(state, change));
+    let older = replaced.filter_map(|change| change.content.as_deref()).filter(is_older);
+    let describe = |app: &AppId| {
+        format!("{app} writes data, which stays as it is; the earlier version may be unable to read it")
+    };
     older.map(|it| (it.app.clone(), describe(&it.app))).collect()
 }
 

@@ -224,3 +224,34 @@ async fn an_updated_migration_is_as_old_as_its_image() {
     assert!(shop.warns("update shop/migrate -e X=1").await);
     assert!(!shop.warns("deploy .").await);
 }
+
+#[tokio::test]
+async fn warns_of_each_request_that_downgrades_a_database() {
+    for (command, is_downgrade) in [
+        ("rollback shop/db", true),
+        ("rollback shop --include db", true),
+        ("deploy .", true),
+        ("update shop/db --image db:1", true),
+        ("update shop/db --image db:3", false),
+        ("update shop/db -e X=1", false),
+        ("rollback shop", false),
+    ] {
+        let mut shop = Shop::released().await;
+        shop.release(2, "DB=2").await;
+        shop.edit(1, "");
+        let text = shop.expect(&format!("{command} -d"), &["exit 0"]).await;
+        assert_eq!(text.contains("may be unable to read it"), is_downgrade, "{command}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn undo_warns_of_the_database_that_it_keeps_and_the_migration_that_it_stops() {
+    let mut shop = shop_before_migration().await;
+    shop.run_until_migration();
+    let deployment = &shop.cluster.state.deployments.values().next().unwrap().id;
+    let response = shop.api().delete(&format!("/v2/deployments/{deployment}?keepWriters=true")).await;
+    let warnings = format!("{:?}", response.headers.get_all("warning").iter().collect::<Vec<_>>());
+    for part in ["/shop/db is not rolled back", "/shop/migrate is running, and is stopped"] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
+}
