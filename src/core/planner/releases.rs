@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_secrets};
 use crate::domain::group::is_in_group;
 use crate::domain::release::{RollbackRequest, SecretChoice};
-use crate::domain::{ActionKind, AppData, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
+use crate::domain::{ActionKind, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
 use crate::state::{AppRow, ClusterState, Release, ReleaseOutcome, StartDeployment};
 
 /// A larger group has no releases, since each names all of its apps.
@@ -264,7 +264,7 @@ impl Rollback<'_> {
 
     fn remove(&mut self, state: &ClusterState, app: &AppId) {
         let Some(current) = state.current(app) else { return };
-        if !current.spec.data().is_some_and(AppData::is_written) || current.spec.is_migration() {
+        if !current.is_service_with_data() {
             return self.edits.push((app.clone(), Edit::Remove));
         }
         let release = self.target.number;

@@ -43,9 +43,7 @@ impl ClusterService {
             Cancel::Force => return self.end_deployment(caller, id).await.map(|()| None),
             Cancel::Undo => BTreeSet::new(),
             Cancel::KeepWriters { include } => {
-                let is_part = |app: &AppId| {
-                    row.changes.iter().any(|it| it.app == *app) || row.actions().any(|it| it.app == *app)
-                };
+                let is_part = |app: &AppId| row.changes.iter().any(|it| it.app == *app) || row.touches(app);
                 if let Some(app) = include.iter().find(|app| !is_part(app)) {
                     return Err(ServiceError::Invalid(format!(
                         "include names {app}, which is not in deployment {id}; give the app's whole id, such as /shop/db"
