@@ -293,7 +293,7 @@ pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
 
 /// The current version, or the earlier one that still runs if no instance of the current one has been placed. The last good
 /// one if the app has none, and waits for a migration.
-fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
+pub fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
     let row = state.apps.get(app)?;
     let mut version = row.last_good.filter(|_| state.awaits_migration(app)).unwrap_or(row.version);
     if !state.app_instances(app).any(|row| row.task.is_some() && !state.is_outdated(row))

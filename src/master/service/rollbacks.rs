@@ -3,7 +3,7 @@
 use super::groups::Edits;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange, SpecVersion};
-use platformd_core::planner::releases::undo_waiting_upgrade;
+use platformd_core::planner::releases::{running_version, undo_waiting_upgrade};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -88,15 +88,17 @@ pub(super) fn older_writers(
     changes: &[AppChange],
 ) -> Vec<(AppId, String)> {
     let is_older = |new: &&AppVersion| {
-        let Some(current) = state.current(&new.app).filter(|it| it.spec.is_writing_service()) else {
+        let Some((_, running)) =
+            running_version(state, &new.app).filter(|(_, it)| it.spec.is_writing_service())
+        else {
             return false;
         };
         let edit = edits.apps.iter().find(|(app, _)| *app == new.app);
         match edit.and_then(|(_, edit)| edit.restored_version()) {
-            Some(version) => version < current.last_config_change,
+            Some(version) => version < running.last_config_change,
             None => {
-                new.spec.image() != current.spec.image()
-                    && state.is_older_definition(&new.app, &new.spec, &current.spec)
+                new.spec.image() != running.spec.image()
+                    && state.is_older_definition(&new.app, &new.spec, &running.spec)
             }
         }
     };

@@ -255,3 +255,13 @@ async fn undo_warns_of_the_database_that_it_keeps_and_the_migration_that_it_stop
         assert!(warnings.contains(part), "{warnings}");
     }
 }
+
+#[tokio::test]
+async fn does_not_warn_of_a_database_whose_upgrade_has_not_begun() {
+    for command in ["rollback shop", "rollback shop/db", "deploy . --force"] {
+        let mut shop = shop_before_migration().await;
+        shop.edit(1, "");
+        let text = shop.expect(&format!("{command} -d"), &["exit 0"]).await;
+        assert!(!text.contains("may be unable to read it"), "{command}: {text}");
+    }
+}
