@@ -118,7 +118,7 @@ fn record_baseline(
     app: &AppId,
     rates: &VersionErrorRates,
 ) -> Option<Command> {
-    let rollout = state.apps.get(app)?.rollout.as_ref()?;
+    let rollout = state.begun_rollout(app)?;
     let is_due =
         rollout.phase == RolloutPhase::Baking && rollout.baseline.is_none() && rates.old.requests > 0;
     (is_due && state.level() >= Level::V0_3).then(|| Command::RecordBaseline {
@@ -129,7 +129,7 @@ fn record_baseline(
 }
 
 fn is_judged(state: &ClusterState, app: &AppId) -> bool {
-    let phase = state.apps.get(app).and_then(|row| Some(row.rollout.as_ref()?.phase));
+    let phase = state.begun_rollout(app).map(|rollout| rollout.phase);
     matches!(phase, Some(RolloutPhase::Canary | RolloutPhase::Baking))
         && state.current(app).is_some_and(|current| current.spec.upgrade.options.judges_requests())
 }
@@ -146,7 +146,7 @@ pub fn rollout_failure(
     if let Some(reason) = state.pull_failure(app) {
         return Err(reason);
     }
-    let Some(rollout) = &row.rollout else { return Ok(None) };
+    let Some(rollout) = state.begun_rollout(app) else { return Ok(None) };
     let target = current.spec.instances;
     if state.data_work_since(app).is_some() {
         return Ok(None);

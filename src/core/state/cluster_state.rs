@@ -32,8 +32,8 @@ use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
     Action, ActionKind, AgentId, AppId, AppVersion, ClusterId, Completion, DeploymentId, Goal, GroupSettings,
-    InstanceId, JobId, Level, PinnedImages, PortRanges, ProjectDirectories, Quota, RolloutPhase, RoutedPort,
-    RunSpec, SpecVersion, Step, TaskId, TaskState, Timestamp, TrafficMode,
+    InstanceId, JobId, Level, PinnedImages, PortRanges, ProjectDirectories, Quota, Rollout, RolloutPhase,
+    RoutedPort, RunSpec, SpecVersion, Step, TaskId, TaskState, Timestamp, TrafficMode,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -351,6 +351,12 @@ impl ClusterState {
             self.has_tolerated_failure(instance) && !self.is_outdated(instance)
                 || self.serves(instance) && (!gets_requests || instance.is_ready() || instance.is_finished)
         }
+    }
+
+    /// The upgrade of an app, once its step has begun. Until then the app may still have that of a replaced deployment, which
+    /// steers its traffic, but says nothing about the new version.
+    pub fn begun_rollout(&self, app: &AppId) -> Option<&Rollout> {
+        self.apps.get(app)?.rollout.as_ref().filter(|rollout| self.deployments.contains(&rollout.deployment))
     }
 
     /// Whether a user has paused the upgrade of an app.

@@ -58,7 +58,7 @@ struct AppLoad {
 }
 
 fn phase(state: &ClusterState, app: &AppId) -> Option<RolloutPhase> {
-    Some(state.apps.get(app)?.rollout.as_ref()?.phase)
+    Some(state.begun_rollout(app)?.phase)
 }
 
 /// The upgrades that are judged or soon will be, each with its new configuration.
@@ -159,7 +159,7 @@ impl WatchedApps {
         let config = state.current(app)?.last_config_change;
         let upgrade = self.judged.get(app).filter(|upgrade| upgrade.config == config)?;
         let recent = |window: &ErrorWindow| window.sum(Duration::ZERO..JUDGED_PERIOD, now);
-        let rollout = state.apps.get(app)?.rollout.as_ref()?;
+        let rollout = state.begun_rollout(app)?;
         match rollout.phase {
             RolloutPhase::Canary => {
                 let rates = VersionErrorRates {

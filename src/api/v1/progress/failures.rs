@@ -30,7 +30,7 @@ pub(super) fn unhealthy_task<'a>(
 
 pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<Note> {
     let (row, current) = state.apps.get(app).zip(state.current(app))?;
-    let rollout = row.rollout.as_ref().filter(|_| row.last_good.is_some() && !current.is_migration())?;
+    let rollout = state.begun_rollout(app).filter(|_| row.last_good.is_some() && !current.is_migration())?;
     let is_failing = rollout.failures > 0 || unhealthy_task(state, app, now).is_some();
     let is_up =
         state.app_instances(app).any(|row| row.is_ready() || (state.is_outdated(row) && state.serves(row)));

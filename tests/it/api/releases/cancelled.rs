@@ -35,6 +35,32 @@ pub(super) async fn shop_before_migration() -> Shop {
 }
 
 #[tokio::test]
+async fn forced_release_is_not_judged_by_the_upgrade_that_it_replaces() {
+    // The earlier upgrade has failed often enough, or has been stuck for longer than the deadline.
+    for (crashes, stuck_seconds) in [(0, 3_600), (3, 0)] {
+        let mut shop = Shop::released().await;
+        shop.begin(2).await;
+        let next_web = |shop: &mut Shop| loop {
+            if let Some(row) = shop.live("web").into_iter().find(|it| !shop.cluster.state.is_outdated(it)) {
+                return row;
+            }
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        };
+        next_web(&mut shop);
+        for _ in 0..crashes {
+            let web = next_web(&mut shop);
+            shop.end(&web, TaskState::Failed, 1);
+        }
+        shop.cluster.advance_time(Duration::from_secs(stuck_seconds));
+        shop.cluster.record(Vec::new());
+        shop.edit(3, "");
+        shop.change("deploy . --force", &[]).await;
+        assert_eq!(shop.results().await, ["3 current", "2 cancelled", "1 superseded"], "{crashes}");
+    }
+}
+
+#[tokio::test]
 async fn finishing_a_release_waits_for_its_running_migration() {
     for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
         for (code, image) in [(0, "web:2"), (1, "web:1")] {
