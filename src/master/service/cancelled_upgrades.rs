@@ -79,7 +79,10 @@ fn wait_for(
 ) -> Result<(), ServiceError> {
     let id = &migration.app;
     if let Some((_, target)) = targets.iter_mut().find(|(other, _)| other == id) {
-        if let Some((_, is_upgraded)) = target {
+        if let Some((spec, is_upgraded)) = target {
+            if spec.instances == 0 && state.awaited_migrations(app).any(|awaited| awaited == id) {
+                return Err(refusal(state, app, id));
+            }
             *is_upgraded = true;
         }
         return Ok(());
@@ -96,7 +99,14 @@ fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError
     let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
     let way_back =
         if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
+    // A JSON file without `instances` would leave it stopped.
+    let is_stopped = state.current(migration).is_some_and(|current| current.spec.instances == 0);
+    let next = if is_stopped && !state.is_migration_behind(migration, app) {
+        format!("run it with 'platformd start {migration}'")
+    } else {
+        "deploy both again".to_owned()
+    };
     ServiceError::Invalid(format!(
-        "this would start the new version of {app}, but its migration {migration} has not succeeded; deploy both again{way_back}"
+        "this would start the new version of {app}, but its migration {migration} has not succeeded; {next}{way_back}"
     ))
 }

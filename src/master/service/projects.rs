@@ -54,6 +54,10 @@ pub(super) fn repeat_steps(
             // It is removed, or runs again anyway.
             Some(_) => continue,
         };
+        // A new version of a stopped app would run nothing, and yet count as one that has worked.
+        if spec.instances == 0 && state.level() >= Level::V0_4 {
+            continue;
+        }
         // A run that is under way does the same work, and must not be interrupted. The upgrade waits for it.
         if !state.has_running_migration(app) || state.level() < Level::V0_4 {
             changes.retain(|change| change.app != *app);

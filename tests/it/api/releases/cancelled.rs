@@ -61,6 +61,21 @@ async fn forced_release_is_not_judged_by_the_upgrade_that_it_replaces() {
 }
 
 #[tokio::test]
+async fn stopping_a_migration_does_not_end_the_wait_for_it() {
+    let mut shop = shop_before_migration().await;
+    shop.change("stop shop/migrate --force", &[]).await;
+    let refusal = [REFUSAL, "run it with 'platformd start /shop/migrate'", "exit 1"];
+    shop.expect("update shop/web -e X=1 -d", &refusal).await;
+    let compose = std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap();
+    shop.write("compose.yaml", &compose.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
+    shop.expect("deploy . -d", &refusal).await;
+
+    shop.change("start shop/migrate", &[]).await;
+    shop.change("update shop/web -e X=1", &[]).await;
+    assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
 async fn finishing_a_release_waits_for_its_running_migration() {
     for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
         for (code, image) in [(0, "web:2"), (1, "web:1")] {
