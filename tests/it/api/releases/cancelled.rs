@@ -76,6 +76,16 @@ async fn stopping_a_migration_does_not_end_the_wait_for_it() {
 }
 
 #[tokio::test]
+async fn cancelled_rollback_does_not_run_the_migration_that_it_has_restored() {
+    let mut shop = migrating_shop("").await;
+    shop.change("stop shop --force", &[]).await;
+    shop.expect("rollback shop -d", &["gets its old definition, but does not run", "exit 0"]).await;
+    shop.cancel().await;
+    assert_eq!(shop.run_with(&[("web:1", 0)]), [0]);
+    assert!(shop.cluster.state.has_app_finished(&id("migrate")));
+}
+
+#[tokio::test]
 async fn finishing_a_release_waits_for_its_running_migration() {
     for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
         for (code, image) in [(0, "web:2"), (1, "web:1")] {
