@@ -204,13 +204,13 @@ fn scale(
         return create(state, app, target - counted, new_id);
     }
     let mut candidates = app_instances.counted.clone();
-    // The earlier run of a migration stays while its successor runs, and goes when that has finished.
-    let is_earlier_run = |row: &&InstanceRow| row.is_finished && state.is_outdated(row);
-    if state.has_running_migration(app) {
-        candidates.retain(|row| !is_earlier_run(row));
+    // A finished run of a migration stays while another one runs. Then the one of the current definition stays.
+    if app_version.is_migration() && candidates.iter().any(|row| row.is_live()) {
+        candidates.retain(|row| !row.is_finished);
     }
+    let is_other_run = |row: &&InstanceRow| (row.is_finished || row.has_failed) && state.is_outdated(row);
     let superseded =
-        candidates.iter().copied().filter(|row| is_earlier_run(row) && state.has_app_finished(app));
+        candidates.iter().copied().filter(|row| is_other_run(row) && state.has_app_finished(app));
     let superseded: Vec<InstanceId> = superseded.map(|row| row.id.clone()).collect();
     let surplus = candidates.len().saturating_sub(usize::try_from(target).unwrap_or(usize::MAX));
     let ids = victims(state, &candidates, surplus, &superseded, &app_version.spec);

@@ -86,6 +86,24 @@ async fn cancelled_rollback_does_not_run_the_migration_that_it_has_restored() {
 }
 
 #[tokio::test]
+async fn migration_that_a_cancelled_rollback_has_not_stopped_goes_on() {
+    for code in [0, 1] {
+        let mut shop = shop_before_migration().await;
+        shop.run_until_migration();
+        let run = shop.live("migrate").remove(0);
+        shop.expect("rollback shop --include db -d", &["exit 0"]).await;
+        shop.cancel().await;
+        // Each step checks that no planned command was refused.
+        (0..3).for_each(|_| shop.step());
+        assert!(shop.cluster.row(&run.id).is_counted());
+        shop.end(&run, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
+        assert_eq!(shop.run_with(&[("web:1", 0), ("web:2", 0)])[1], 0);
+        assert_eq!(shop.cluster.counted_instances("/shop/migrate").len(), 1);
+        assert_eq!(shop.cluster.state.has_failed_last_run(&id("migrate")), code != 0);
+    }
+}
+
+#[tokio::test]
 async fn finishing_a_release_waits_for_its_running_migration() {
     for command in ["deploy .", "restart shop/web", "scale shop/web 2"] {
         for (code, image) in [(0, "web:2"), (1, "web:1")] {
