@@ -7,6 +7,7 @@ mod mounts;
 mod resources;
 mod restored;
 mod secret_variables;
+mod sequences;
 mod unmigrated;
 
 use std::process::Stdio;

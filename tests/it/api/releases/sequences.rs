@@ -1,0 +1,370 @@
+//! Random sequences of commands during releases that fail, checked against what they may do to a project's data.
+//!
+//! The checks use only the images of tasks and the output of commands, so they share no rule with the product.
+
+use std::collections::BTreeSet;
+
+use platformd::domain::TaskId;
+use platformd::state::{DeploymentOutcome, InstanceRow};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+
+/// `.ci/run --full` sets a larger range with `PLATFORMD_RELEASE_SEEDS`.
+const SEEDS: &str = "0..4";
+const ACTIONS_PER_SEED: usize = 16;
+
+const ROUNDS_TO_SETTLE: usize = 60;
+
+const NAMES: [&str; 3] = ["db", "migrate", "web"];
+const SERVICES: &str = "
+  db: {image: 'db:$DB', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
+  migrate: {image: 'migrate:$TAG', depends_on: {db: {condition: service_healthy}}}
+  web:
+    image: web:$TAG
+    restart: always
+    healthcheck: {test: 'true'}
+    depends_on: {migrate: {condition: service_completed_successfully}}";
+
+const COMMANDS: [&str; 25] = [
+    "stop shop/db --force",
+    "update shop/db -e MODE=fast --force",
+    "update shop/migrate -e MODE=fast --force",
+    "deploy .",
+    "deploy . --force",
+    "rollback shop",
+    "rollback shop",
+    "rollback shop --include db",
+    "rollback shop/web",
+    "rollback shop/migrate",
+    "rollback shop/db",
+    "stop shop --force",
+    "start shop --force",
+    "start shop",
+    "restart shop --force",
+    "stop shop/web --force",
+    "start shop/web --force",
+    "restart shop/web --force",
+    "scale shop/web 2 --force",
+    "update shop/web -e MODE=fast --force",
+    "stop shop/migrate --force",
+    "start shop/migrate --force",
+    "restart shop/migrate --force",
+    "restart shop/db --force",
+    "start shop/db --force",
+];
+
+#[derive(Clone, Debug)]
+enum Action {
+    Release {
+        has_new_db: bool,
+        broken: Option<&'static str>,
+    },
+    /// With this query. Does nothing without a deployment.
+    Cancel(&'static str),
+    Crash(&'static str),
+    /// What has made tasks fail is gone, and the same files are deployed again.
+    Retry,
+    Command(String),
+}
+
+/// Each action has the number of rounds that pass after it.
+fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
+    fn one_of<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
+        *choices.choose(random).unwrap()
+    }
+    let random = &mut StdRng::seed_from_u64(seed);
+    let draw = |_| {
+        let action = match random.random_range(0..24) {
+            0..6 => Action::Release {
+                has_new_db: random.random(),
+                broken: one_of(
+                    random,
+                    &[None, None, Some("migrate"), Some("migrate"), Some("web"), Some("db")],
+                ),
+            },
+            6..11 => Action::Cancel(one_of(random, &["force=true", "force=true", "keepWriters=true", ""])),
+            11 => Action::Crash(one_of(random, &["db", "web"])),
+            12 => Action::Retry,
+            13 => {
+                let target = one_of(random, &["shop", "shop/web"]);
+                Action::Command(format!("rollback {target} --to {}", random.random_range(1..5)))
+            }
+            _ => Action::Command(one_of(random, &COMMANDS).to_owned()),
+        };
+        (action, one_of(random, &[0, 1, 2, 3, 4, 5, 6, 8, 12, ROUNDS_TO_SETTLE]))
+    };
+    (0..ACTIONS_PER_SEED).map(draw).collect()
+}
+
+/// The same project in Marathon's JSON, whose migration is repeated until its upgrade fails.
+fn group(tag: u32, db_tag: u32) -> Value {
+    let docker = |service: &str, tag: u32| json!({"image": format!("{service}:{tag}")});
+    let checks = json!([{"protocol": "COMMAND", "command": {"value": "true"}}]);
+    let volume = json!({"containerPath": "/data", "mode": "RW", "project": "data"});
+    let db = json!({"docker": docker("db", db_tag), "volumes": [volume]});
+    json!({"id": "/shop", "apps": [
+        {"id": "db", "instances": 1, "container": db, "healthChecks": checks},
+        {"id": "migrate", "instances": 1, "container": {"docker": docker("migrate", tag)}, "dependencies": ["db"], "completion": "required"},
+        {"id": "web", "instances": 1, "container": {"docker": docker("web", tag)}, "dependencies": ["migrate"], "healthChecks": checks},
+    ]})
+}
+
+struct Sequence {
+    shop: Shop,
+    is_json: bool,
+    history: Vec<String>,
+    /// The tags in the files.
+    tag: u32,
+    db_tag: u32,
+    /// Images whose tasks fail.
+    broken: BTreeSet<String>,
+    /// Those of which a task has failed.
+    failed: BTreeSet<String>,
+    launched: BTreeSet<TaskId>,
+    succeeded_migrations: BTreeSet<u32>,
+    /// The latest versions that have worked on the data. A warning resets them.
+    ready_db: u32,
+    last_migration: u32,
+}
+
+fn tag_of(image: &str) -> u32 {
+    image.rsplit(':').next().unwrap().parse().unwrap()
+}
+
+impl Drop for Sequence {
+    /// The simulated cluster has checks of its own, which panic.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.history.join("\n"));
+        }
+    }
+}
+
+impl Sequence {
+    /// Returns the fault, and the history that has led to it.
+    async fn find_fault(actions: &[(Action, usize)], is_json: bool) -> Option<(String, Vec<String>)> {
+        let mut sequence = Self {
+            shop: Shop::of(SERVICES),
+            is_json,
+            history: Vec::new(),
+            failed: BTreeSet::new(),
+            tag: 0,
+            db_tag: 0,
+            broken: BTreeSet::new(),
+            launched: BTreeSet::new(),
+            succeeded_migrations: BTreeSet::new(),
+            ready_db: 0,
+            last_migration: 0,
+        };
+        Some((sequence.play(actions).await.err()?, sequence.history.clone()))
+    }
+
+    async fn play(&mut self, actions: &[(Action, usize)]) -> Result<(), String> {
+        self.release_working_files().await?;
+        for (action, rounds) in actions {
+            self.act(action).await?;
+            self.pass(*rounds)?;
+            self.check_status().await?;
+        }
+        self.release_working_files().await
+    }
+
+    /// Whatever has happened, the next good release must work.
+    async fn release_working_files(&mut self) -> Result<(), String> {
+        self.act(&Action::Release { has_new_db: true, broken: None }).await?;
+        self.pass(ROUNDS_TO_SETTLE)?;
+        for (service, tag) in [("db", self.db_tag), ("web", self.tag)] {
+            let images: BTreeSet<String> =
+                self.shop.live(service).iter().map(|row| self.image(row)).collect();
+            if images != [format!("{service}:{tag}")].into() {
+                return Err(format!("after a good release, {service} runs {images:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn act(&mut self, action: &Action) -> Result<(), String> {
+        self.history.push(format!("{action:?}"));
+        match action {
+            Action::Release { has_new_db, broken } => {
+                (self.tag, self.db_tag) = (self.tag + 1, self.db_tag + u32::from(*has_new_db));
+                self.broken.extend(match *broken {
+                    Some("db") => has_new_db.then(|| format!("db:{}", self.db_tag)),
+                    other => other.map(|service| format!("{service}:{}", self.tag)),
+                });
+                self.shop.edit(self.tag, &format!("DB={}", self.db_tag));
+                self.shop.write("shop.json", &group(self.tag, self.db_tag).to_string());
+                self.command("deploy . --force").await
+            }
+            Action::Cancel(query) => {
+                let api = self.shop.api();
+                for deployment in self.shop.cluster.state.clone().deployments.values().take(1) {
+                    let response = api.delete(&format!("/v2/deployments/{}?{query}", deployment.id)).await;
+                    // Marathon's responses have warnings only in a header.
+                    let warnings = response.headers.get_all("warning").into_iter();
+                    warnings.for_each(|warning| self.read(warning.to_str().unwrap()));
+                    self.history.push(format!("  | {}", response.status));
+                }
+                self.shop.cluster.state = (*api.state()).clone();
+                Ok(())
+            }
+            Action::Crash(service) => {
+                self.shop.live(service).iter().for_each(|row| self.fail(row));
+                Ok(())
+            }
+            Action::Retry => {
+                self.broken.clear();
+                self.command("deploy . --force").await
+            }
+            Action::Command(line) => self.command(line).await,
+        }
+    }
+
+    async fn command(&mut self, line: &str) -> Result<(), String> {
+        let line = line.replace("deploy .", if self.is_json { "deploy shop.json" } else { "deploy ." });
+        let text = self.shop.expect(&format!("{line} -d"), &[]).await;
+        self.read(&text);
+        let is_clear = ["exit 0", "exit 1", "exit 2"].iter().any(|end| text.ends_with(end));
+        is_clear.then_some(()).ok_or(format!("'{line}' has an unexpected exit code"))
+    }
+
+    fn read(&mut self, response: &str) {
+        if response.contains("may be unable to read it") {
+            self.ready_db = 0;
+        }
+        if response.contains("runs in an earlier version than the one that last ran") {
+            self.last_migration = 0;
+        }
+        let lines = response.lines().filter(|line| !line.ends_with(" started"));
+        self.history.extend(lines.map(|line| format!("  | {line}")));
+    }
+
+    fn image(&self, row: &InstanceRow) -> String {
+        self.shop.cluster.state.app_version_of(row).unwrap().spec.image().unwrap().to_owned()
+    }
+
+    fn defined_images(&self) -> Vec<String> {
+        let defined = NAMES.iter().filter(|service| self.shop.has(service));
+        defined.map(|service| self.shop.spec(service).image().unwrap().to_owned()).collect()
+    }
+
+    fn fail(&mut self, row: &InstanceRow) {
+        self.history.push(format!("  {} fails", self.image(row)));
+        self.failed.insert(self.image(row));
+        self.shop.end(row, TaskState::Failed, 1);
+    }
+
+    fn pass(&mut self, rounds: usize) -> Result<(), String> {
+        self.history.push(format!("  {rounds} rounds pass"));
+        let has_failed = |it: &Self| it.defined_images().iter().any(|image| it.failed.contains(image));
+        let mut may_be_stuck = rounds < ROUNDS_TO_SETTLE;
+        for _ in 0..rounds {
+            let (may_fail, running) = (has_failed(self), self.shop.cluster.state.deployments.clone());
+            may_be_stuck |= may_fail;
+            self.shop.step();
+            let ended = self.shop.cluster.state.ended_deployments.values();
+            for ended in ended.filter(|it| running.contains(&it.deployment.id)) {
+                self.history.push(format!("  a deployment ends: {:?}", ended.outcome));
+                if matches!(ended.outcome, DeploymentOutcome::Failed { .. }) && !may_fail {
+                    return Err("a deployment fails although none of its tasks has".to_owned());
+                }
+            }
+            self.check_launches()?;
+            self.run_tasks();
+        }
+        let is_done = may_be_stuck || self.shop.cluster.state.deployments.is_empty();
+        is_done
+            .then_some(())
+            .ok_or("a deployment does not end although none of its tasks has failed".to_owned())
+    }
+
+    fn check_launches(&mut self) -> Result<(), String> {
+        for row in NAMES.into_iter().flat_map(|service| self.shop.live(service)) {
+            if !self.launched.insert(row.task.as_ref().unwrap().id.clone()) {
+                continue;
+            }
+            let image = self.image(&row);
+            self.history.push(format!("  {image} is launched"));
+            let tag = tag_of(&image);
+            match image.split(':').next().unwrap() {
+                "db" if self.shop.live("db").len() > 1 => return Err("two databases run".to_owned()),
+                "db" if tag < self.ready_db => {
+                    return Err("the database is downgraded without a warning".to_owned());
+                }
+                "migrate" if self.shop.live("migrate").len() > 1 => {
+                    return Err("two migrations run".to_owned());
+                }
+                "migrate" if tag < self.last_migration => {
+                    return Err("an earlier migration runs without a warning".to_owned());
+                }
+                "migrate" => self.last_migration = tag,
+                "web" if !self.succeeded_migrations.contains(&tag) => {
+                    return Err("a version starts without its migration".to_owned());
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A task runs for a round before it is ready, finishes or fails.
+    fn run_tasks(&mut self) {
+        let rows: Vec<InstanceRow> = NAMES.iter().flat_map(|it| self.shop.live(it)).collect();
+        let starting: Vec<&InstanceRow> =
+            rows.iter().filter(|row| row.task.as_ref().unwrap().status.state != TaskState::Running).collect();
+        if !starting.is_empty() && starting.iter().all(|row| row.is_counted()) {
+            return starting.iter().for_each(|row| self.shop.cluster.start_unready(&row.id));
+        }
+        for row in &rows {
+            if row.is_counted() && self.broken.contains(&self.image(row)) {
+                self.fail(row);
+            }
+        }
+        let images: Vec<String> = rows.iter().map(|row| self.image(row)).collect();
+        self.shop.cluster.apply_agent_updates();
+        for (before, image) in rows.iter().zip(images) {
+            let Some(row) = self.shop.cluster.state.instances.get(&before.id) else { continue };
+            if row.app == id("db") && row.is_ready() && !before.is_ready() {
+                self.history.push(format!("  {image} is ready"));
+                self.ready_db = tag_of(&image);
+            }
+            if row.task.as_ref().is_some_and(|task| task.status.state == TaskState::Finished) {
+                self.history.push(format!("  {image} succeeds"));
+                self.succeeded_migrations.insert(tag_of(&image));
+            }
+        }
+    }
+
+    async fn check_status(&mut self) -> Result<(), String> {
+        let app = self.shop.api().get("/v1/apps?app=/shop/migrate").await.expect_status(200).json();
+        let tag = tag_of(self.shop.spec("migrate").image().unwrap());
+        if app["apps"][0]["status"] == "finished" && !self.succeeded_migrations.contains(&tag) {
+            return Err("a migration shows as finished, but has not succeeded".to_owned());
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn no_sequence_of_commands_skips_a_migration_or_downgrades_data_unannounced() {
+    let seeds = std::env::var("PLATFORMD_RELEASE_SEEDS").unwrap_or(SEEDS.to_owned());
+    let (first, end) = seeds.split_once("..").expect("PLATFORMD_RELEASE_SEEDS is no range such as 0..100");
+    let mut faults = Vec::new();
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        let (mut actions, is_json) = (draw_actions(seed), seed % 2 == 1);
+        println!("running seed {seed}");
+        let Some(mut found) = Sequence::find_fault(&actions, is_json).await else { continue };
+        // Leaves out each action that the fault does not need.
+        for at in (0..actions.len()).rev() {
+            let fewer = [&actions[..at], &actions[at + 1..]].concat();
+            if let Some(again) = Sequence::find_fault(&fewer, is_json).await {
+                (actions, found) = (fewer, again);
+            }
+        }
+        faults.push(format!("seed {seed}: {}\n{}\n", found.0, found.1.join("\n")));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
