@@ -22,7 +22,7 @@ use platformd_core::api_types::definitions::{DeployResponse, Warning};
 use platformd_core::api_types::projects::{
     AppRollbackRequest, MESSAGE_BYTES_MAX, ProjectInfo, RollbackRequest,
 };
-use platformd_core::domain::{AppId, AppVersion, SpecVersion, Timestamp};
+use platformd_core::domain::{ActionKind, AppId, AppVersion, SpecVersion, Timestamp};
 use platformd_master::service::{ProjectEdit, project_info};
 
 /// Of the names in `include`, and of warnings.
@@ -148,14 +148,15 @@ async fn change(
     describe_start(&state, &started, &mut response);
     if let Some(row) = state.find_deployment(&started.deployment) {
         let defined = row.changes.iter().filter(|change| change.after.is_some());
-        let apps: BTreeSet<AppId> = defined.map(|change| change.app.clone()).collect();
-        let is_awaited = |app: &&AppId| {
-            row.is_rollback
-                && !apps.contains(*app)
-                && state.current(app).is_some_and(AppVersion::is_migration)
-        };
-        let awaited: BTreeSet<&AppId> = row.actions().map(|action| &action.app).filter(is_awaited).collect();
-        response.awaited = awaited.into_iter().cloned().collect();
+        let mut apps: BTreeSet<AppId> = defined.map(|change| change.app.clone()).collect();
+        let waited_for = row.actions().filter(|action| row.is_rollback && !apps.contains(&action.app));
+        let waited_for = waited_for.filter(|action| action.kind != ActionKind::Stop);
+        let (migrations, services): (BTreeSet<AppId>, BTreeSet<AppId>) = waited_for
+            .map(|action| action.app.clone())
+            .partition(|app| state.current(app).is_some_and(AppVersion::is_migration));
+        response.awaited = migrations.into_iter().collect();
+        // A database that keeps its new version holds up the rollback until it is ready.
+        apps.extend(services);
         response.apps = apps.into_iter().collect();
     }
     Ok(deployment_response(StatusCode::OK, &json!(response), &started))

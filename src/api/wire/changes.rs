@@ -74,7 +74,10 @@ pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &
 
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
-    let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| row.remaining_apps());
+    let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| {
+        // Most apps of a rollback still run the restored version.
+        row.remaining_apps().filter(|app| !row.is_rollback || state.has_unfinished_upgrade(app))
+    });
     // A running migration that the rollback takes over has a note, but no change.
     let changed = preview.apps.iter().map(|change| &change.app);
     let handled: BTreeSet<&AppId> = changed.chain(preview.warnings.iter().map(|(app, _)| app)).collect();

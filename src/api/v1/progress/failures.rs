@@ -38,13 +38,24 @@ pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) ->
     if !is_failing || is_up || state.is_command(app) {
         return None;
     }
-    let mut message = format!(
-        "is down: no old instance serves, and no new one is healthy; 'platformd rollback {app}' goes back now"
-    );
-    if current.spec.is_exclusive_writer() {
-        message.push_str(
+    let is_restored = state.deployments.get(&rollout.deployment).is_some_and(|deployment| {
+        deployment.is_rollback && state.restored_apps(deployment).any(|restored| restored == app)
+    });
+    let (mut message, advice_for_writer) = if is_restored {
+        (
+            "is down: the restored version is not healthy either".to_owned(),
+            ". If a later version has converted its data, deploy one that can read it",
+        )
+    } else {
+        (
+            format!(
+                "is down: no old instance serves, and no new one is healthy; 'platformd rollback {app}' goes back now"
+            ),
             ". If two versions may share its data, 'x-platformd: {overlap: true}' keeps the old one serving",
-        );
+        )
+    };
+    if current.spec.is_exclusive_writer() {
+        message.push_str(advice_for_writer);
     }
     Some(Note::new(NoteCode::ServiceDown, message))
 }

@@ -106,6 +106,40 @@ async fn database_that_a_rollback_has_let_convert_its_data_stays_upgraded() {
 }
 
 #[tokio::test]
+async fn rollback_shows_the_database_that_it_waits_for() {
+    let (mut shop, db) = shop_with_new_database().await;
+    shop.cluster.start_unready(&db);
+    let text = shop.follow("rollback shop --timeout 1s", |shop| shop.step()).await;
+    assert!(text.contains("/shop/db: 0 of 1 instances ready") && text.ends_with("exit 6"), "{text}");
+
+    // The web app is back already, and only the database is left.
+    let text = shop.expect("rollback shop/db -d", &["back to version", "exit 0"]).await;
+    assert!(!text.contains("/shop/web"), "{text}");
+}
+
+#[tokio::test]
+async fn does_not_suggest_a_rollback_that_is_already_running() {
+    let (mut shop, _) = shop_with_new_database().await;
+    let text = shop
+        .follow("rollback shop --include db --timeout 1s", |shop| {
+            let db = loop {
+                if let Some(db) = shop.live("db").into_iter().find(|it| !shop.cluster.state.is_outdated(it)) {
+                    break db;
+                }
+                shop.cluster.apply_agent_updates();
+                shop.step();
+            };
+            shop.end(&db, TaskState::Failed, 1);
+        })
+        .await;
+    assert!(
+        text.contains("/shop/db: is down: the restored version") && !text.contains("goes back now"),
+        "{text}"
+    );
+    assert!(text.contains("deploy one that can read it"), "{text}");
+}
+
+#[tokio::test]
 async fn undo_takes_back_a_database_that_has_not_run() {
     let (mut shop, _) = shop_with_new_database().await;
     shop.undo_with("keepWriters=true", 200).await;
