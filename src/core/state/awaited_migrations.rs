@@ -104,8 +104,10 @@ impl ClusterState {
     pub fn is_migration_under_way(&self, migration: &AppId) -> bool {
         let mut current =
             self.app_instances(migration).filter(|row| row.is_counted() && !self.is_outdated(row));
-        self.app_deployments(migration).next().is_some()
-            || current.any(|row| row.is_live() || row.is_pending())
+        let is_stopped = self.current(migration).is_none_or(|it| it.spec.instances == 0);
+        !is_stopped
+            && (self.app_deployments(migration).next().is_some()
+                || current.any(|row| row.is_live() || row.is_pending()))
     }
 
     /// Whether a held app stays so until a user acts.

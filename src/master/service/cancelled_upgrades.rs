@@ -37,8 +37,10 @@ pub(super) fn resume(
             changes.extend(renew_app(state, app, version));
         }
         for migration in state.missing_migrations(app, spec) {
-            // If the app's running deployment does without the migration, so does the one that replaces it.
-            let is_needed = deployment_of(app).is_none_or(|id| deployment_of(&migration.app) == Some(id));
+            let is_awaited = state.awaited_migrations(app).any(|it| *it == migration.app);
+            // If the app's running deployment starts it without the migration, so does the one that replaces it.
+            let is_needed =
+                is_awaited || deployment_of(app).is_none_or(|id| deployment_of(&migration.app) == Some(id));
             if is_needed && authorization::app(access, state, &migration.app).is_ok() {
                 // An update would repeat the earlier version, which does not do the missing work.
                 let is_named = edits.iter().any(|(other, _)| *other == migration.app);
@@ -46,7 +48,7 @@ pub(super) fn resume(
                     return Err(refusal(state, app, &migration.app));
                 }
                 wait_for(state, app, migration, targets)?;
-            } else if is_needed && state.awaited_migrations(app).any(|it| *it == migration.app) {
+            } else if is_awaited {
                 return Err(ServiceError::Invalid(format!(
                     "this would start the new version of {app}, but a migration that you may not change has not succeeded; \
                      ask an admin to deploy both again"
