@@ -80,6 +80,10 @@ pub(super) fn roll_back(
         }
     }
     for other in blocked_apps(state, failed, &continued) {
+        // Its step would end the wait. It may have instances, for example those of a deleted app with the same id.
+        if state.awaits_migration(other) {
+            continued.remove(other);
+        }
         if changes.iter().all(|change| change.app != *other)
             && other != app
             && let Some(change) = keep_stopped(state, other, version)

@@ -76,6 +76,33 @@ async fn stopping_a_migration_does_not_end_the_wait_for_it() {
 }
 
 #[tokio::test]
+async fn start_that_replaces_a_stop_still_needs_the_migration() {
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop/web --force -d", &["exit 0"]).await;
+    shop.expect("start shop/web --force -d", &["exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert!(shop.live("web").iter().all(|row| shop.cluster.state.is_outdated(row)));
+
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop --force -d", &["exit 0"]).await;
+    shop.expect("start shop/web --force -d", &[REFUSAL, "exit 1"]).await;
+}
+
+#[tokio::test]
+async fn service_that_was_just_deleted_does_not_return_without_its_migration() {
+    let mut shop = Shop::at(Level::LATEST);
+    // The deleted service would still have its port.
+    shop.write("compose.yaml", &COMPOSE.replace(r#"["8000:8000"]"#, "[]"));
+    shop.release(1, "").await;
+    shop.expect("delete shop/web -d", &["exit 0"]).await;
+    shop.edit(2, "");
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("web:2", 1)]), [1], "only the migration may run");
+    shop.change("deploy .", &[]).await;
+    assert!(shop.live("web").len() == 1 && !shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
 async fn cancelled_rollback_does_not_run_the_migration_that_it_has_restored() {
     let mut shop = migrating_shop("").await;
     shop.change("stop shop --force", &[]).await;
