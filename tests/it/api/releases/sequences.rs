@@ -14,11 +14,12 @@ use super::*;
 
 /// `.ci/run --full` sets a larger range with `PLATFORMD_RELEASE_SEEDS`.
 const SEEDS: &str = "0..4";
-const ACTIONS_PER_SEED: usize = 16;
+const ACTIONS_PER_SEED: usize = 18;
+const ACTIONS_PER_RELEASE: usize = 6;
 
 const ROUNDS_TO_SETTLE: usize = 60;
 
-const NAMES: [&str; 3] = ["db", "migrate", "web"];
+const NAMES: [&str; 4] = ["db", "migrate", "web", "worker"];
 const SERVICES: &str = "
   db: {image: 'db:$DB', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
   migrate: {image: 'migrate:$TAG', depends_on: {db: {condition: service_healthy}}}
@@ -26,9 +27,17 @@ const SERVICES: &str = "
     image: web:$TAG
     restart: always
     healthcheck: {test: 'true'}
-    depends_on: {migrate: {condition: service_completed_successfully}}";
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  worker: {image: 'worker:$TAG', restart: always, healthcheck: {test: 'true'}, depends_on: [web]}";
 
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 32] = [
+    "restart shop/worker --force",
+    "update shop/worker -e MODE=fast --force",
+    "rollback shop/worker",
+    "stop shop/worker --force",
+    "start shop/worker --force",
+    "delete shop/web --yes",
+    "delete shop/worker --yes",
     "stop shop/db --force",
     "update shop/db -e MODE=fast --force",
     "update shop/migrate -e MODE=fast --force",
@@ -65,6 +74,13 @@ enum Action {
     /// With this query. Does nothing without a deployment.
     Cancel(&'static str),
     Crash(&'static str),
+    /// Through the API.
+    KillTasks(&'static str),
+    /// All tasks end, through no fault of their own.
+    Reboot,
+    /// To the nth latest version of a service, or of the group if none is named.
+    PutVersion(Option<&'static str>, usize),
+    RollBackTo(&'static str, usize),
     /// What has made tasks fail is gone, and the same files are deployed again.
     Retry,
     Command(String),
@@ -76,25 +92,35 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
         *choices.choose(random).unwrap()
     }
     let random = &mut StdRng::seed_from_u64(seed);
-    let draw = |_| {
-        let action = match random.random_range(0..24) {
-            0..6 => Action::Release {
+    let draw = |at: usize| {
+        let kind = if at.is_multiple_of(ACTIONS_PER_RELEASE) { 0 } else { random.random_range(0..26) };
+        let action = match kind {
+            0 => Action::Release {
                 has_new_db: random.random(),
                 broken: one_of(
                     random,
                     &[None, None, Some("migrate"), Some("migrate"), Some("web"), Some("db")],
                 ),
             },
-            6..11 => Action::Cancel(one_of(random, &["force=true", "force=true", "keepWriters=true", ""])),
-            11 => Action::Crash(one_of(random, &["db", "web"])),
-            12 => Action::Retry,
-            13 => {
-                let target = one_of(random, &["shop", "shop/web"]);
-                Action::Command(format!("rollback {target} --to {}", random.random_range(1..5)))
-            }
+            1..6 => Action::Cancel(one_of(random, &["force=true", "force=true", "keepWriters=true", ""])),
+            6 => Action::Crash(one_of(random, &["db", "web"])),
+            7 => Action::KillTasks(one_of(random, &NAMES)),
+            8 => Action::Reboot,
+            9 => Action::Retry,
+            10 => Action::PutVersion(
+                one_of(random, &[None, Some("web"), Some("migrate")]),
+                random.random_range(1..4),
+            ),
+            11 => Action::RollBackTo(one_of(random, &NAMES), random.random_range(1..4)),
+            12 => Action::Command(format!("rollback shop --to {}", random.random_range(1..4))),
             _ => Action::Command(one_of(random, &COMMANDS).to_owned()),
         };
-        (action, one_of(random, &[0, 1, 2, 3, 4, 5, 6, 8, 12, ROUNDS_TO_SETTLE]))
+        // Most actions interrupt the one before.
+        let rounds = match kind {
+            0 => random.random_range(0..16),
+            _ => one_of(random, &[0, 0, 1, 1, 2, 3, 4, 6, 8, 12, ROUNDS_TO_SETTLE]),
+        };
+        (action, rounds)
     };
     (0..ACTIONS_PER_SEED).map(draw).collect()
 }
@@ -109,12 +135,15 @@ fn group(tag: u32, db_tag: u32) -> Value {
         {"id": "db", "instances": 1, "container": db, "healthChecks": checks},
         {"id": "migrate", "instances": 1, "container": {"docker": docker("migrate", tag)}, "dependencies": ["db"], "completion": "required"},
         {"id": "web", "instances": 1, "container": {"docker": docker("web", tag)}, "dependencies": ["migrate"], "healthChecks": checks},
+        {"id": "worker", "instances": 1, "container": {"docker": docker("worker", tag)}, "dependencies": ["web"], "healthChecks": checks},
     ]})
 }
 
 struct Sequence {
     shop: Shop,
     is_json: bool,
+    /// The worker needs the migration only through the web app, so deleting that ends its wait.
+    was_web_deleted: bool,
     history: Vec<String>,
     /// The tags in the files.
     tag: u32,
@@ -149,6 +178,7 @@ impl Sequence {
         let mut sequence = Self {
             shop: Shop::of(SERVICES),
             is_json,
+            was_web_deleted: false,
             history: Vec::new(),
             failed: BTreeSet::new(),
             tag: 0,
@@ -176,7 +206,7 @@ impl Sequence {
     async fn release_working_files(&mut self) -> Result<(), String> {
         self.act(&Action::Release { has_new_db: true, broken: None }).await?;
         self.pass(ROUNDS_TO_SETTLE)?;
-        for (service, tag) in [("db", self.db_tag), ("web", self.tag)] {
+        for (service, tag) in [("db", self.db_tag), ("web", self.tag), ("worker", self.tag)] {
             let images: BTreeSet<String> =
                 self.shop.live(service).iter().map(|row| self.image(row)).collect();
             if images != [format!("{service}:{tag}")].into() {
@@ -200,16 +230,29 @@ impl Sequence {
                 self.command("deploy . --force").await
             }
             Action::Cancel(query) => {
-                let api = self.shop.api();
-                for deployment in self.shop.cluster.state.clone().deployments.values().take(1) {
-                    let response = api.delete(&format!("/v2/deployments/{}?{query}", deployment.id)).await;
-                    // Marathon's responses have warnings only in a header.
-                    let warnings = response.headers.get_all("warning").into_iter();
-                    warnings.for_each(|warning| self.read(warning.to_str().unwrap()));
-                    self.history.push(format!("  | {}", response.status));
+                let Some(running) = self.shop.cluster.state.deployments.values().next() else {
+                    return Ok(());
+                };
+                self.request("DELETE", &format!("/v2/deployments/{}?{query}", running.id), json!({})).await
+            }
+            Action::KillTasks(service) => {
+                self.request("DELETE", &format!("/v2/apps/shop/{service}/tasks"), json!({})).await
+            }
+            Action::Reboot => {
+                for row in NAMES.iter().flat_map(|service| self.shop.live(service)).collect::<Vec<_>>() {
+                    self.failed.extend((row.app == id("migrate")).then(|| self.image(&row)));
+                    self.shop.cluster.report_state(&row.id, TaskState::Dropped);
                 }
-                self.shop.cluster.state = (*api.state()).clone();
                 Ok(())
+            }
+            Action::PutVersion(service, nth) => {
+                let Some(version) = self.version(service.unwrap_or("migrate"), *nth) else { return Ok(()) };
+                let path = service.map_or("groups/shop".to_owned(), |service| format!("apps/shop/{service}"));
+                self.request("PUT", &format!("/v2/{path}?force=true"), json!({"version": version})).await
+            }
+            Action::RollBackTo(service, nth) => {
+                let Some(version) = self.version(service, *nth) else { return Ok(()) };
+                self.command(&format!("rollback shop/{service} --to {version}")).await
             }
             Action::Crash(service) => {
                 self.shop.live(service).iter().for_each(|row| self.fail(row));
@@ -227,8 +270,27 @@ impl Sequence {
         let line = line.replace("deploy .", if self.is_json { "deploy shop.json" } else { "deploy ." });
         let text = self.shop.expect(&format!("{line} -d"), &[]).await;
         self.read(&text);
-        let is_clear = ["exit 0", "exit 1", "exit 2"].iter().any(|end| text.ends_with(end));
-        is_clear.then_some(()).ok_or(format!("'{line}' has an unexpected exit code"))
+        self.was_web_deleted |= !self.shop.has("web");
+        let is_clear =
+            ["exit 0", "exit 1", "exit 2"].iter().any(|end| text.ends_with(end)) && !text.contains("--help");
+        is_clear.then_some(()).ok_or(format!("'{line}' has a wrong flag or an unexpected exit code"))
+    }
+
+    async fn request(&mut self, method: &str, path: &str, body: Value) -> Result<(), String> {
+        let api = self.shop.api();
+        let headers = [("content-type", "application/json")];
+        let response = api.send_text(method, path, &headers, &body.to_string()).await;
+        self.shop.cluster.state = (*api.state()).clone();
+        // Marathon's responses have warnings only in a header.
+        response.headers.get_all("warning").iter().for_each(|warning| self.read(warning.to_str().unwrap()));
+        self.history.push(format!("  | {}", response.status));
+        (!response.status.is_server_error()).then_some(()).ok_or(response.text)
+    }
+
+    fn version(&self, service: &str, nth: usize) -> Option<String> {
+        let app = id(service);
+        let versions: Vec<_> = self.shop.cluster.state.app_versions(&app).collect();
+        versions.iter().rev().nth(nth).map(|(version, _)| version.to_string())
     }
 
     fn read(&mut self, response: &str) {
@@ -301,7 +363,8 @@ impl Sequence {
                     return Err("an earlier migration runs without a warning".to_owned());
                 }
                 "migrate" => self.last_migration = tag,
-                "web" if !self.succeeded_migrations.contains(&tag) => {
+                "worker" if self.was_web_deleted => {}
+                "web" | "worker" if !self.succeeded_migrations.contains(&tag) => {
                     return Err("a version starts without its migration".to_owned());
                 }
                 _ => {}
