@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use platformd_core::api_types::progress::{Note, NoteCode};
-use platformd_core::domain::{AppId, DeploymentId, TaskState, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, SpecChange, TaskState, Timestamp};
 use platformd_core::state::{ClusterState, TaskRow};
 
 /// Checks fail for some seconds at most starts.
@@ -41,21 +41,23 @@ pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) ->
     let is_restored = state.deployments.get(&rollout.deployment).is_some_and(|deployment| {
         deployment.is_rollback && state.restored_apps(deployment).any(|restored| restored == app)
     });
-    let (mut message, advice_for_writer) = if is_restored {
-        (
-            "is down: the restored version is not healthy either".to_owned(),
-            ". If a later version has converted its data, deploy one that can read it",
-        )
+    let good = row.last_good.and_then(|good| state.versions.get(&(app.clone(), good)));
+    let has_worked =
+        is_restored || good.is_some_and(|good| current.spec.diff(&good.spec) != SpecChange::Replace);
+    let mut message = if has_worked {
+        "is down: this version has worked before, but no instance is healthy now".to_owned()
     } else {
-        (
-            format!(
-                "is down: no old instance serves, and no new one is healthy; 'platformd rollback {app}' goes back now"
-            ),
-            ". If two versions may share its data, 'x-platformd: {overlap: true}' keeps the old one serving",
+        format!(
+            "is down: no old instance serves, and no new one is healthy; 'platformd rollback {app}' goes back now"
         )
     };
-    if current.spec.is_exclusive_writer() {
-        message.push_str(advice_for_writer);
+    if current.spec.is_exclusive_writer() && has_worked {
+        message.push_str(". If a later version has converted its data, deploy one that can read it");
+    } else if current.spec.is_exclusive_writer() {
+        message.push_str(
+            ". If it is no database, and two versions may share its data, 'x-platformd: {overlap: true}' in a Compose \
+             file keeps the old one serving",
+        );
     }
     Some(Note::new(NoteCode::ServiceDown, message))
 }

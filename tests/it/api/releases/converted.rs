@@ -119,24 +119,19 @@ async fn rollback_shows_the_database_that_it_waits_for() {
 
 #[tokio::test]
 async fn does_not_suggest_a_rollback_that_is_already_running() {
-    let (mut shop, _) = shop_with_new_database().await;
-    let text = shop
-        .follow("rollback shop --include db --timeout 1s", |shop| {
-            let db = loop {
-                if let Some(db) = shop.live("db").into_iter().find(|it| !shop.cluster.state.is_outdated(it)) {
-                    break db;
-                }
-                shop.cluster.apply_agent_updates();
-                shop.step();
-            };
-            shop.end(&db, TaskState::Failed, 1);
-        })
-        .await;
-    assert!(
-        text.contains("/shop/db: is down: the restored version") && !text.contains("goes back now"),
-        "{text}"
-    );
-    assert!(text.contains("deploy one that can read it"), "{text}");
+    for command in ["rollback shop --include db", "rollback shop/db"] {
+        let (mut shop, _) = shop_with_new_database().await;
+        let fail_restored = |shop: &mut Shop| loop {
+            if let Some(db) = shop.live("db").into_iter().find(|it| !shop.cluster.state.is_outdated(it)) {
+                return shop.end(&db, TaskState::Failed, 1);
+            }
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        };
+        let text = shop.follow(&format!("{command} --timeout 1s"), fail_restored).await;
+        assert!(text.contains("/shop/db: is down: this version has worked before"), "{text}");
+        assert!(text.contains("deploy one that can read it") && !text.contains("goes back now"), "{text}");
+    }
 }
 
 #[tokio::test]
