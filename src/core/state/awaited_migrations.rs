@@ -46,10 +46,9 @@ impl ClusterState {
         (spec.instances > 0 && spec.completion.is_none()).then_some(version)
     }
 
-    /// The migrations that `spec` needs, also through other apps, and that have not succeeded.
-    pub fn missing_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
-        let row = self.apps.get(app);
-        if row.is_some_and(|row| self.has_worked(row, spec)) {
+    /// The migrations that `spec` needs, also through other apps. None if it has worked before.
+    pub fn needed_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
+        if self.apps.get(app).is_some_and(|row| self.has_worked(row, spec)) {
             return Vec::new();
         }
         let (mut needed, mut visited): (BTreeSet<&AppId>, BTreeSet<(&String, bool)>) = Default::default();
@@ -67,17 +66,21 @@ impl ClusterState {
                 );
             }
         }
+        needed.into_iter().filter_map(|app| self.current(app)).filter(|it| it.is_migration()).collect()
+    }
+
+    /// Those of [`Self::needed_migrations`] that have not succeeded.
+    pub fn missing_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         let is_missing = |it: &&AppVersion| {
             // Stopping a migration does not do its work.
-            let is_awaited = row.is_some_and(|row| row.awaited_migrations.contains_key(&it.app));
+            let is_awaited = self.awaited_migrations(app).any(|awaited| *awaited == it.app);
             let is_unfinished = it.spec.instances > 0 && !self.has_app_finished(&it.app);
-            it.is_migration()
-                && (is_awaited
-                    || is_unfinished
-                    || self.has_failed_last_run(&it.app)
-                    || self.is_migration_behind(&it.app, app))
+            is_awaited
+                || is_unfinished
+                || self.has_failed_last_run(&it.app)
+                || self.is_migration_behind(&it.app, app)
         };
-        needed.into_iter().filter_map(|app| self.current(app)).filter(is_missing).collect()
+        self.needed_migrations(app, spec).into_iter().filter(is_missing).collect()
     }
 
     /// Whether it is the app's last good definition, as after a cancelled restart, or its instances were ready with it.
@@ -130,8 +133,17 @@ impl ClusterState {
         let next = if self.awaited_migrations(app).all(|it| self.is_migration_under_way(it)) {
             "that is under way"
         } else {
-            "deploy both again"
+            self.advice_for_migration(known)
         };
         Some(format!("its current definition does not start while {migration} has not succeeded; {next}"))
+    }
+
+    /// How to run a migration that an app lacks. A JSON file without `instances` leaves a stopped one as it is.
+    pub fn advice_for_migration(&self, migration: Option<&AppId>) -> &'static str {
+        if migration.and_then(|it| self.current(it)).is_some_and(|it| it.spec.instances == 0) {
+            r#"deploy both again (in JSON with "instances": 1, since the migration is stopped)"#
+        } else {
+            "deploy both again"
+        }
     }
 }

@@ -1,7 +1,9 @@
 //! Gives a deployment that finishes a cancelled upgrade the safeguards of the one that began it.
 
+use std::collections::BTreeSet;
+
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecVersion};
 use platformd_core::planner::{Edit, TargetApp, renew_app};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -59,6 +61,29 @@ pub(super) fn resume(
     Ok(())
 }
 
+/// Changes for the upgrades that `plan` takes over from a release that it replaces. Without one, an app is not rolled back.
+pub(super) fn renew_taken_over(
+    state: &ClusterState,
+    edits: &[(AppId, Edit)],
+    plan: &Plan,
+    version: SpecVersion,
+    changes: &[AppChange],
+) -> Vec<AppChange> {
+    // A repeated request follows the deployment that is running.
+    if changes.is_empty() {
+        return Vec::new();
+    }
+    let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();
+    let is_taken_over = |app: &&AppId| {
+        !changed.contains(app)
+            && state.level() >= Level::V0_4
+            && state.app_deployments(app).any(|deployment| !deployment.is_rollback)
+            && state.current(app).is_some_and(|current| !current.is_migration())
+            && edits.iter().any(|(id, edit)| id == *app && edit.restored_version().is_none())
+    };
+    plan.upgraded_apps().filter(is_taken_over).filter_map(|app| renew_app(state, app, version)).collect()
+}
+
 /// The apps in the group of an unfinished migration whose cancelled upgrade needs it.
 pub(super) fn waiting_for<'a>(
     state: &'a ClusterState,
@@ -97,17 +122,11 @@ fn wait_for(
     Ok(())
 }
 
-fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
+pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
     let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
     let way_back =
         if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
-    // A JSON file without `instances` would leave it stopped.
-    let is_stopped = state.current(migration).is_some_and(|current| current.spec.instances == 0);
-    let next = if is_stopped && !state.is_migration_behind(migration, app) {
-        format!("run it with 'platformd start {migration}'")
-    } else {
-        "deploy both again".to_owned()
-    };
+    let next = state.advice_for_migration(Some(migration));
     ServiceError::Invalid(format!(
         "this would start the new version of {app}, but its migration {migration} has not succeeded; {next}{way_back}"
     ))

@@ -262,6 +262,8 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     )?;
+    let stopped = super::stopped_migrations::check(access, state, &edits.apps, &planned.changes)?;
+    planned.warnings.extend(stopped);
     planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
     planned.warnings.extend(super::rollbacks::older_writers(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
@@ -281,6 +283,14 @@ pub(super) fn plan(
     if edits.release.is_some() {
         planned.removed_last = planner::postpone_removals(state, &mut planned.plan, &mut planned.changes);
     }
+    let renewed = super::cancelled_upgrades::renew_taken_over(
+        state,
+        &edits.apps,
+        &planned.plan,
+        version,
+        &planned.changes,
+    );
+    planned.changes.extend(renewed);
     for action in planned.plan.steps.iter_mut().flat_map(|step| &mut step.actions) {
         if let Some(ids) = instances_to_kill.get(&action.app) {
             action.tasks_to_kill = ids.clone();

@@ -4,6 +4,7 @@ mod cancelled;
 mod converted;
 mod lifecycle;
 mod mounts;
+mod replaced;
 mod resources;
 mod restored;
 mod secret_variables;

@@ -1,6 +1,6 @@
 //! Records the version to which a failed upgrade of an app returns.
 
-use crate::domain::{AppVersion, Level};
+use crate::domain::{AppVersion, Level, SpecChange};
 use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment};
 
 pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
@@ -9,7 +9,10 @@ pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecor
         let is_stopped_migration = state.level() >= Level::V0_4
             && !state.is_last_good(&change.app)
             && state.current(&change.app).is_some_and(|it| {
-                it.is_migration() && it.spec.instances == 0 && Some(it.last_config_change) != change.after
+                let before =
+                    change.before.and_then(|before| state.versions.get(&(change.app.clone(), before)));
+                let is_same = before.is_some_and(|before| it.spec.diff(&before.spec) != SpecChange::Replace);
+                it.is_migration() && it.spec.instances == 0 && is_same
             });
         let is_untried = is_stopped_migration || state.awaits_migration(&change.app);
         let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);

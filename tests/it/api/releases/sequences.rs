@@ -2,10 +2,11 @@
 //!
 //! The checks use only the images of tasks and the output of commands, so they share no rule with the product.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use platformd::domain::TaskId;
 use platformd::state::{DeploymentOutcome, InstanceRow};
+use platformd::testkit::simulated_agent_updates;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -17,20 +18,26 @@ const SEEDS: &str = "0..4";
 const ACTIONS_PER_SEED: usize = 18;
 const ACTIONS_PER_RELEASE: usize = 6;
 
-const ROUNDS_TO_SETTLE: usize = 60;
+const ROUNDS_TO_SETTLE: usize = 80;
 
-const NAMES: [&str; 4] = ["db", "migrate", "web", "worker"];
+const NAMES: [&str; 5] = ["db", "migrate", "seed", "web", "worker"];
+const MIGRATIONS: [&str; 2] = ["migrate", "seed"];
 const SERVICES: &str = "
   db: {image: 'db:$DB', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
   migrate: {image: 'migrate:$TAG', depends_on: {db: {condition: service_healthy}}}
+  seed: {image: 'seed:$TAG', depends_on: {migrate: {condition: service_completed_successfully}}}
   web:
     image: web:$TAG
     restart: always
     healthcheck: {test: 'true'}
-    depends_on: {migrate: {condition: service_completed_successfully}}
+    depends_on: {seed: {condition: service_completed_successfully}}
   worker: {image: 'worker:$TAG', restart: always, healthcheck: {test: 'true'}, depends_on: [web]}";
 
-const COMMANDS: [&str; 32] = [
+const COMMANDS: [&str; 36] = [
+    "rollback shop/seed",
+    "stop shop/seed --force",
+    "start shop/seed --force",
+    "restart shop/seed --force",
     "restart shop/worker --force",
     "update shop/worker -e MODE=fast --force",
     "rollback shop/worker",
@@ -69,6 +76,8 @@ const COMMANDS: [&str; 32] = [
 enum Action {
     Release {
         has_new_db: bool,
+        /// Whether a JSON file has their `instances`.
+        starts_migrations: bool,
         broken: Option<&'static str>,
     },
     /// With this query. Does nothing without a deployment.
@@ -83,6 +92,8 @@ enum Action {
     RollBackTo(&'static str, usize),
     /// What has made tasks fail is gone, and the same files are deployed again.
     Retry,
+    /// The tasks of a service neither become ready nor end for so many rounds.
+    Delay(&'static str, usize),
     Command(String),
 }
 
@@ -93,20 +104,19 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
     }
     let random = &mut StdRng::seed_from_u64(seed);
     let draw = |at: usize| {
-        let kind = if at.is_multiple_of(ACTIONS_PER_RELEASE) { 0 } else { random.random_range(0..26) };
+        let kind = if at.is_multiple_of(ACTIONS_PER_RELEASE) { 0 } else { random.random_range(0..28) };
         let action = match kind {
             0 => Action::Release {
                 has_new_db: random.random(),
-                broken: one_of(
-                    random,
-                    &[None, None, Some("migrate"), Some("migrate"), Some("web"), Some("db")],
-                ),
+                starts_migrations: random.random(),
+                broken: one_of(random, &[None, None, Some("migrate"), Some("seed"), Some("web"), Some("db")]),
             },
             1..6 => Action::Cancel(one_of(random, &["force=true", "force=true", "keepWriters=true", ""])),
             6 => Action::Crash(one_of(random, &["db", "web"])),
             7 => Action::KillTasks(one_of(random, &NAMES)),
             8 => Action::Reboot,
             9 => Action::Retry,
+            13 | 14 => Action::Delay(one_of(random, &NAMES), random.random_range(4..20)),
             10 => Action::PutVersion(
                 one_of(random, &[None, Some("web"), Some("migrate")]),
                 random.random_range(1..4),
@@ -117,7 +127,7 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
         };
         // Most actions interrupt the one before.
         let rounds = match kind {
-            0 => random.random_range(0..16),
+            0 => random.random_range(0..20),
             _ => one_of(random, &[0, 0, 1, 1, 2, 3, 4, 6, 8, 12, ROUNDS_TO_SETTLE]),
         };
         (action, rounds)
@@ -126,17 +136,25 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
 }
 
 /// The same project in Marathon's JSON, whose migration is repeated until its upgrade fails.
-fn group(tag: u32, db_tag: u32) -> Value {
+fn group(tag: u32, db_tag: u32, starts_migrations: bool) -> Value {
     let docker = |service: &str, tag: u32| json!({"image": format!("{service}:{tag}")});
     let checks = json!([{"protocol": "COMMAND", "command": {"value": "true"}}]);
     let volume = json!({"containerPath": "/data", "mode": "RW", "project": "data"});
     let db = json!({"docker": docker("db", db_tag), "volumes": [volume]});
-    json!({"id": "/shop", "apps": [
-        {"id": "db", "instances": 1, "container": db, "healthChecks": checks},
-        {"id": "migrate", "instances": 1, "container": {"docker": docker("migrate", tag)}, "dependencies": ["db"], "completion": "required"},
-        {"id": "web", "instances": 1, "container": {"docker": docker("web", tag)}, "dependencies": ["migrate"], "healthChecks": checks},
-        {"id": "worker", "instances": 1, "container": {"docker": docker("worker", tag)}, "dependencies": ["web"], "healthChecks": checks},
-    ]})
+    let mut group = json!({"id": "/shop", "apps": [
+        {"id": "db", "instances": 1, "cpus": 0.1, "container": db, "healthChecks": checks},
+        {"id": "migrate", "instances": 1, "cpus": 0.1, "container": {"docker": docker("migrate", tag)}, "dependencies": ["db"], "completion": "required"},
+        {"id": "seed", "instances": 1, "cpus": 0.1, "container": {"docker": docker("seed", tag)}, "dependencies": ["migrate"], "completion": "required"},
+        {
+            "id": "web", "instances": 2, "cpus": 0.1, "container": {"docker": docker("web", tag)}, "dependencies": ["seed"], "healthChecks": checks,
+            "upgradeStrategy": {"canary": {"share": 10, "seconds": 6}, "bakeSeconds": 6},
+        },
+        {"id": "worker", "instances": 1, "cpus": 0.1, "container": {"docker": docker("worker", tag)}, "dependencies": ["web"], "healthChecks": checks},
+    ]});
+    for migration in group["apps"].as_array_mut().unwrap()[1..3].iter_mut().filter(|_| !starts_migrations) {
+        migration.as_object_mut().unwrap().remove("instances");
+    }
+    group
 }
 
 struct Sequence {
@@ -153,10 +171,11 @@ struct Sequence {
     /// Those of which a task has failed.
     failed: BTreeSet<String>,
     launched: BTreeSet<TaskId>,
-    succeeded_migrations: BTreeSet<u32>,
-    /// The latest versions that have worked on the data. A warning resets them.
-    ready_db: u32,
-    last_migration: u32,
+    delay: (AppId, usize),
+    /// The images of migrations, also of those that a warning has excused.
+    succeeded: BTreeSet<String>,
+    /// The last version of each service that has worked on the data. A warning removes it.
+    last_on_data: BTreeMap<AppId, u32>,
 }
 
 fn tag_of(image: &str) -> u32 {
@@ -185,9 +204,9 @@ impl Sequence {
             db_tag: 0,
             broken: BTreeSet::new(),
             launched: BTreeSet::new(),
-            succeeded_migrations: BTreeSet::new(),
-            ready_db: 0,
-            last_migration: 0,
+            delay: (id("db"), 0),
+            succeeded: BTreeSet::new(),
+            last_on_data: BTreeMap::new(),
         };
         Some((sequence.play(actions).await.err()?, sequence.history.clone()))
     }
@@ -204,7 +223,7 @@ impl Sequence {
 
     /// Whatever has happened, the next good release must work.
     async fn release_working_files(&mut self) -> Result<(), String> {
-        self.act(&Action::Release { has_new_db: true, broken: None }).await?;
+        self.act(&Action::Release { has_new_db: true, broken: None, starts_migrations: true }).await?;
         self.pass(ROUNDS_TO_SETTLE)?;
         for (service, tag) in [("db", self.db_tag), ("web", self.tag), ("worker", self.tag)] {
             let images: BTreeSet<String> =
@@ -219,14 +238,14 @@ impl Sequence {
     async fn act(&mut self, action: &Action) -> Result<(), String> {
         self.history.push(format!("{action:?}"));
         match action {
-            Action::Release { has_new_db, broken } => {
+            Action::Release { has_new_db, broken, starts_migrations } => {
                 (self.tag, self.db_tag) = (self.tag + 1, self.db_tag + u32::from(*has_new_db));
                 self.broken.extend(match *broken {
                     Some("db") => has_new_db.then(|| format!("db:{}", self.db_tag)),
                     other => other.map(|service| format!("{service}:{}", self.tag)),
                 });
                 self.shop.edit(self.tag, &format!("DB={}", self.db_tag));
-                self.shop.write("shop.json", &group(self.tag, self.db_tag).to_string());
+                self.shop.write("shop.json", &group(self.tag, self.db_tag, *starts_migrations).to_string());
                 self.command("deploy . --force").await
             }
             Action::Cancel(query) => {
@@ -236,11 +255,14 @@ impl Sequence {
                 self.request("DELETE", &format!("/v2/deployments/{}?{query}", running.id), json!({})).await
             }
             Action::KillTasks(service) => {
+                // A canary fails if none of its instances is left.
+                self.failed
+                    .extend(self.shop.live(service).iter().map(|row| self.image(row)).collect::<Vec<_>>());
                 self.request("DELETE", &format!("/v2/apps/shop/{service}/tasks"), json!({})).await
             }
             Action::Reboot => {
                 for row in NAMES.iter().flat_map(|service| self.shop.live(service)).collect::<Vec<_>>() {
-                    self.failed.extend((row.app == id("migrate")).then(|| self.image(&row)));
+                    self.failed.extend(MIGRATIONS.map(id).contains(&row.app).then(|| self.image(&row)));
                     self.shop.cluster.report_state(&row.id, TaskState::Dropped);
                 }
                 Ok(())
@@ -256,6 +278,10 @@ impl Sequence {
             }
             Action::Crash(service) => {
                 self.shop.live(service).iter().for_each(|row| self.fail(row));
+                Ok(())
+            }
+            Action::Delay(service, rounds) => {
+                self.delay = (id(service), *rounds);
                 Ok(())
             }
             Action::Retry => {
@@ -294,11 +320,13 @@ impl Sequence {
     }
 
     fn read(&mut self, response: &str) {
-        if response.contains("may be unable to read it") {
-            self.ready_db = 0;
-        }
-        if response.contains("runs in an earlier version than the one that last ran") {
-            self.last_migration = 0;
+        let warnings = ["writes data, which stays as it is", "runs in an earlier version"];
+        self.last_on_data
+            .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
+        for migration in MIGRATIONS {
+            if response.contains(&format!("starts without its migration {}", id(migration))) {
+                self.succeeded.insert(format!("{migration}:{}", self.tag));
+            }
         }
         let lines = response.lines().filter(|line| !line.ends_with(" started"));
         self.history.extend(lines.map(|line| format!("  | {line}")));
@@ -350,24 +378,24 @@ impl Sequence {
             }
             let image = self.image(&row);
             self.history.push(format!("  {image} is launched"));
-            let tag = tag_of(&image);
-            match image.split(':').next().unwrap() {
-                "db" if self.shop.live("db").len() > 1 => return Err("two databases run".to_owned()),
-                "db" if tag < self.ready_db => {
-                    return Err("the database is downgraded without a warning".to_owned());
-                }
-                "migrate" if self.shop.live("migrate").len() > 1 => {
-                    return Err("two migrations run".to_owned());
-                }
-                "migrate" if tag < self.last_migration => {
-                    return Err("an earlier migration runs without a warning".to_owned());
-                }
-                "migrate" => self.last_migration = tag,
-                "worker" if self.was_web_deleted => {}
-                "web" | "worker" if !self.succeeded_migrations.contains(&tag) => {
-                    return Err("a version starts without its migration".to_owned());
-                }
-                _ => {}
+            let (service, tag) = (image.split(':').next().unwrap(), tag_of(&image));
+            let needed = match service {
+                "worker" if self.was_web_deleted => &[],
+                "web" | "worker" => &MIGRATIONS[..],
+                "seed" => &MIGRATIONS[..1],
+                _ => &[],
+            };
+            if !needed.iter().all(|migration| self.succeeded.contains(&format!("{migration}:{tag}"))) {
+                return Err(format!("{service} starts without its migration"));
+            }
+            if self.last_on_data.get(&row.app).is_some_and(|last| tag < *last) {
+                return Err(format!("{service} goes back without a warning"));
+            }
+            if MIGRATIONS.contains(&service) {
+                self.last_on_data.insert(row.app.clone(), tag);
+            }
+            if (service == "db" || MIGRATIONS.contains(&service)) && self.shop.live(service).len() > 1 {
+                return Err(format!("{service} runs twice"));
             }
         }
         Ok(())
@@ -375,37 +403,39 @@ impl Sequence {
 
     /// A task runs for a round before it is ready, finishes or fails.
     fn run_tasks(&mut self) {
-        let rows: Vec<InstanceRow> = NAMES.iter().flat_map(|it| self.shop.live(it)).collect();
-        let starting: Vec<&InstanceRow> =
-            rows.iter().filter(|row| row.task.as_ref().unwrap().status.state != TaskState::Running).collect();
-        if !starting.is_empty() && starting.iter().all(|row| row.is_counted()) {
-            return starting.iter().for_each(|row| self.shop.cluster.start_unready(&row.id));
-        }
-        for row in &rows {
-            if row.is_counted() && self.broken.contains(&self.image(row)) {
-                self.fail(row);
+        let before = self.shop.cluster.state.clone();
+        self.delay.1 = self.delay.1.saturating_sub(1);
+        for update in simulated_agent_updates(&before, self.shop.cluster.now(), |_| true) {
+            if let Command::RecordStatuses { statuses, .. } = &update {
+                let (row, task) = before.task(&statuses[0].0).unwrap();
+                let (image, next) = (self.image(row), statuses[0].1.state);
+                if next != TaskState::Killed && task.status.state != TaskState::Running {
+                    self.shop.cluster.start_unready(&row.id);
+                    continue;
+                } else if row.app == self.delay.0 && self.delay.1 > 0 {
+                    continue;
+                } else if next != TaskState::Killed && self.broken.contains(&image) {
+                    self.fail(row);
+                    continue;
+                } else if next == TaskState::Finished {
+                    self.succeeded.insert(image.clone());
+                } else if next == TaskState::Running && row.app == id("db") {
+                    self.last_on_data.insert(row.app.clone(), tag_of(&image));
+                }
+                self.history.push(format!("  {image}: {next:?}"));
             }
-        }
-        let images: Vec<String> = rows.iter().map(|row| self.image(row)).collect();
-        self.shop.cluster.apply_agent_updates();
-        for (before, image) in rows.iter().zip(images) {
-            let Some(row) = self.shop.cluster.state.instances.get(&before.id) else { continue };
-            if row.app == id("db") && row.is_ready() && !before.is_ready() {
-                self.history.push(format!("  {image} is ready"));
-                self.ready_db = tag_of(&image);
-            }
-            if row.task.as_ref().is_some_and(|task| task.status.state == TaskState::Finished) {
-                self.history.push(format!("  {image} succeeds"));
-                self.succeeded_migrations.insert(tag_of(&image));
-            }
+            self.shop.cluster.record(vec![update]);
         }
     }
 
     async fn check_status(&mut self) -> Result<(), String> {
-        let app = self.shop.api().get("/v1/apps?app=/shop/migrate").await.expect_status(200).json();
-        let tag = tag_of(self.shop.spec("migrate").image().unwrap());
-        if app["apps"][0]["status"] == "finished" && !self.succeeded_migrations.contains(&tag) {
-            return Err("a migration shows as finished, but has not succeeded".to_owned());
+        let api = self.shop.api();
+        for migration in MIGRATIONS {
+            let list = api.get(&format!("/v1/apps?app=/shop/{migration}")).await.expect_status(200).json();
+            let has_succeeded = self.succeeded.contains(self.shop.spec(migration).image().unwrap());
+            if list["apps"][0]["status"].as_str().unwrap() == "finished" && !has_succeeded {
+                return Err(format!("{migration} shows as finished, but has not succeeded"));
+            }
         }
         Ok(())
     }

@@ -1,0 +1,52 @@
+//! Checks new definitions whose migration is stopped, and so would not run before them.
+
+use super::cancelled_upgrades::refusal;
+use super::{ServiceError, authorization};
+use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
+use platformd_core::planner::Edit;
+use platformd_core::state::{AppChange, ClusterState};
+
+/// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
+///
+/// # Errors
+/// If that migration was stopped before it had succeeded. The app need not be waiting for it any more, as after its rollback.
+pub(super) fn check(
+    access: &Access,
+    state: &ClusterState,
+    edits: &[(AppId, Edit)],
+    changes: &[AppChange],
+) -> Result<Vec<(AppId, String)>, ServiceError> {
+    let mut warnings = Vec::new();
+    let is_restored =
+        |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_some());
+    let is_new = |it: &&AppVersion| {
+        let is_changed = |old: &AppVersion| it.spec.diff(&old.spec) == SpecChange::Replace;
+        it.spec.instances > 0
+            && !it.spec.dependencies.is_empty()
+            && state.current(&it.app).is_none_or(is_changed)
+    };
+    let contents = changes.iter().filter_map(|change| change.content.as_deref());
+    for new in contents.filter(is_new).filter(|it| state.level() >= Level::V0_4 && !is_restored(&it.app)) {
+        for migration in state.needed_migrations(&new.app, &new.spec) {
+            let (app, id) = (&new.app, &migration.app);
+            let change = changes.iter().find(|change| change.app == *id);
+            let after = change.map_or(Some(migration), |change| change.content.as_deref());
+            let Some(stopped) = after.filter(|it| it.is_migration() && it.spec.instances == 0) else {
+                continue;
+            };
+            if authorization::app(access, state, id).is_err() {
+                continue;
+            }
+            if !state.is_last_good(id) && !state.has_app_finished(id) {
+                return Err(refusal(state, app, id));
+            }
+            if stopped.spec.diff(&migration.spec) == SpecChange::Replace {
+                warnings.push((
+                    app.clone(),
+                    format!("{app} starts without its migration {id}, which is stopped"),
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,143 @@
+//! Commands that replace a running release, stop or rollback.
+
+use super::cancelled::{REFUSAL, shop_before_migration};
+use super::lifecycle::migrating_shop;
+use super::*;
+
+#[tokio::test]
+async fn forced_release_is_not_judged_by_the_upgrade_that_it_replaces() {
+    // The earlier upgrade has failed often enough, or has been stuck for longer than the deadline.
+    for (crashes, stuck_seconds) in [(0, 3_600), (3, 0)] {
+        let mut shop = Shop::released().await;
+        shop.begin(2).await;
+        let next_web = |shop: &mut Shop| loop {
+            if let Some(row) = shop.live("web").into_iter().find(|it| !shop.cluster.state.is_outdated(it)) {
+                return row;
+            }
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        };
+        next_web(&mut shop);
+        for _ in 0..crashes {
+            let web = next_web(&mut shop);
+            shop.end(&web, TaskState::Failed, 1);
+        }
+        shop.cluster.advance_time(Duration::from_secs(stuck_seconds));
+        shop.cluster.record(Vec::new());
+        shop.edit(3, "");
+        shop.change("deploy . --force", &[]).await;
+        assert_eq!(shop.results().await, ["3 current", "2 cancelled", "1 superseded"], "{crashes}");
+    }
+}
+
+#[tokio::test]
+async fn stopping_a_migration_does_not_end_the_wait_for_it() {
+    let mut shop = shop_before_migration().await;
+    shop.change("stop shop/migrate --force", &[]).await;
+    let refusal = [REFUSAL, r#"in JSON with "instances": 1"#, "exit 1"];
+    shop.expect("update shop/web -e X=1 -d", &refusal).await;
+    let compose = std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap();
+    shop.write("compose.yaml", &compose.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
+    shop.expect("deploy . -d", &refusal).await;
+
+    shop.change("start shop/migrate", &[]).await;
+    shop.change("update shop/web -e X=1", &[]).await;
+    assert!(!shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
+async fn start_that_replaces_a_stop_still_needs_the_migration() {
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop/web --force -d", &["exit 0"]).await;
+    shop.expect("start shop/web --force -d", &["exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert!(shop.live("web").iter().all(|row| shop.cluster.state.is_outdated(row)));
+
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop --force -d", &["exit 0"]).await;
+    shop.expect("start shop/web --force -d", &[REFUSAL, "exit 1"]).await;
+}
+
+#[tokio::test]
+async fn service_that_was_just_deleted_does_not_return_without_its_migration() {
+    let mut shop = Shop::at(Level::LATEST);
+    // The deleted service would still have its port.
+    shop.write("compose.yaml", &COMPOSE.replace(r#"["8000:8000"]"#, "[]"));
+    shop.release(1, "").await;
+    shop.expect("delete shop/web -d", &["exit 0"]).await;
+    shop.edit(2, "");
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("web:2", 1)]), [1], "only the migration may run");
+    shop.change("deploy .", &[]).await;
+    assert!(shop.live("web").len() == 1 && !shop.cluster.state.has_outdated_instances(&id("web")));
+}
+
+#[tokio::test]
+async fn cancelled_rollback_does_not_run_the_migration_that_it_has_restored() {
+    let mut shop = migrating_shop("").await;
+    shop.change("stop shop --force", &[]).await;
+    shop.expect("rollback shop -d", &["gets its old definition, but does not run", "exit 0"]).await;
+    shop.cancel().await;
+    assert_eq!(shop.run_with(&[("web:1", 0)]), [0]);
+    assert!(shop.cluster.state.has_app_finished(&id("migrate")));
+}
+
+#[tokio::test]
+async fn migration_that_a_cancelled_rollback_has_not_stopped_goes_on() {
+    for code in [0, 1] {
+        let mut shop = shop_before_migration().await;
+        shop.run_until_migration();
+        let run = shop.live("migrate").remove(0);
+        shop.expect("rollback shop --include db -d", &["exit 0"]).await;
+        shop.cancel().await;
+        // Each step checks that no planned command was refused.
+        (0..3).for_each(|_| shop.step());
+        assert!(shop.cluster.row(&run.id).is_counted());
+        shop.end(&run, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
+        assert_eq!(shop.run_with(&[("web:1", 0), ("web:2", 0)])[1], 0);
+        assert_eq!(shop.cluster.counted_instances("/shop/migrate").len(), 1);
+        assert_eq!(shop.cluster.state.has_failed_last_run(&id("migrate")), code != 0);
+    }
+}
+
+#[tokio::test]
+async fn stopped_migration_is_needed_again_after_a_rollback_of_the_service() {
+    let mut shop = migrating_shop("").await;
+    shop.change("stop shop/migrate --force", &[]).await;
+    shop.change("rollback shop/web", &[]).await;
+    // Restarting a stopped app runs nothing.
+    shop.change("restart shop/migrate", &[]).await;
+    shop.expect("update shop/web -e X=1 -d", &[REFUSAL, "exit 1"]).await;
+    shop.change("restart shop/web", &[]).await;
+    shop.change("deploy .", &[]).await;
+    assert!(shop.cluster.state.has_app_finished(&id("migrate")));
+}
+
+#[tokio::test]
+async fn release_warns_if_its_migration_stays_stopped() {
+    const WARNING: &str = "/shop/web starts without its migration /shop/migrate, which is stopped";
+    let mut shop = Shop::released().await;
+    shop.write("compose.yaml", &COMPOSE.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
+    for tag in [2, 3] {
+        shop.edit(tag, "");
+        shop.change("deploy .", &[WARNING]).await;
+    }
+    assert_eq!(shop.spec("web").image(), Some("web:3"));
+}
+
+#[tokio::test]
+async fn upgrade_that_a_release_takes_over_is_still_rolled_back() {
+    let services = |worker: u32| {
+        format!(
+            "  web: {{image: 'web:$TAG', restart: always}}\n  worker: {{image: 'worker:$TAG.{worker}', restart: always}}"
+        )
+    };
+    let mut shop = Shop::of(&services(1));
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    shop.step();
+    shop.define(&services(2));
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    shop.run_with(&[("web:2", 1)]);
+    assert_eq!(shop.spec("web").image(), Some("web:1"));
+}
