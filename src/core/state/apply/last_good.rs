@@ -1,6 +1,6 @@
 //! Records the version to which a failed upgrade of an app returns.
 
-use crate::domain::{AppVersion, Level, SpecChange};
+use crate::domain::{AppId, AppVersion, Level, SpecChange, SpecVersion};
 use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment};
 
 pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
@@ -40,6 +40,19 @@ pub(super) fn keep_upgraded_writers(state: &mut ClusterState, cancelled: &Deploy
         if let Some(row) = state.apps.get_mut(app) {
             row.last_good = Some(row.version);
         }
+    }
+}
+
+/// The same holds if an instance of `version` becomes ready after its upgrade was cancelled.
+pub(super) fn keep_ready_writer(state: &mut ClusterState, app: &AppId, version: SpecVersion) {
+    let is_new_writer = |it: &AppVersion| it.is_service_with_data() && version >= it.last_config_change;
+    if state.level() >= Level::V0_4
+        && state.current(app).is_some_and(is_new_writer)
+        && state.apps.get(app).is_some_and(|row| row.last_good.is_some() && row.rollout.is_none())
+        && !state.is_last_good(app)
+        && let Some(row) = state.apps.get_mut(app)
+    {
+        row.last_good = Some(row.version);
     }
 }
 

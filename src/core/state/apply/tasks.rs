@@ -5,7 +5,7 @@ use super::drains::{drain_before_stop, request_stop};
 use super::failures;
 use super::instances::{remove, upgrade_pending};
 use super::rollouts::record_progress;
-use super::{owner, project_volumes};
+use super::{last_good, owner, project_volumes};
 use crate::domain::{
     AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, Level, SpecVersion, TaskId, TaskState,
     TaskStatus, Timestamp,
@@ -189,6 +189,7 @@ fn record_status(
     }
     let (app, version) = (row.app.clone(), row.version);
     if is_first_ready {
+        last_good::keep_ready_writer(state, &app, version);
         record_progress(state, &app);
         state.record_ready_start(&app, version, agent);
     }

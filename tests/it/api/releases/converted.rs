@@ -294,3 +294,14 @@ async fn does_not_warn_of_a_database_whose_upgrade_has_not_begun() {
         assert!(!text.contains("may be unable to read it"), "{command}: {text}");
     }
 }
+
+#[tokio::test]
+async fn database_that_becomes_ready_after_a_cancel_stays_upgraded_although_it_has_crashed() {
+    let (mut shop, db) = shop_with_new_database().await;
+    shop.cancel().await;
+    shop.cluster.report_state(&db, TaskState::Failed);
+    shop.run_with(&[]);
+    shop.begin(3).await;
+    shop.settle(Some("db"));
+    assert_eq!(shop.spec("db").image(), Some("db:2"));
+}
