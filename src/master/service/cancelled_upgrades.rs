@@ -25,9 +25,14 @@ pub(super) fn resume(
     }
     let deployment_of = |app: &AppId| Some(state.app_deployments(app).next()?.id.clone());
     let is_unfinished = |app: &AppId| state.has_outdated_instances(app) || state.awaits_migration(app);
-    // An earlier version does not need the migration.
-    for (app, _) in edits.iter().filter(|(app, edit)| edit.restored_version().is_none() && is_unfinished(app))
-    {
+    let is_resumed = |app: &&AppId| match edits.iter().find(|(id, _)| id == *app) {
+        // An earlier version does not need the migration.
+        Some((_, edit)) => edit.restored_version().is_none(),
+        // It is a migration that runs again before an edited app.
+        None => state.awaits_migration(app),
+    };
+    let apps = targets.iter().map(|(app, _)| app).filter(|app| is_unfinished(app)).filter(is_resumed);
+    for app in &apps.cloned().collect::<Vec<AppId>>() {
         let is_changed = changes.iter().any(|change| change.app == *app);
         // A repeated request follows the deployment that is running.
         if !is_changed && deployment_of(app).is_some() {

@@ -141,3 +141,20 @@ async fn upgrade_that_a_release_takes_over_is_still_rolled_back() {
     shop.run_with(&[("web:2", 1)]);
     assert_eq!(shop.spec("web").image(), Some("web:1"));
 }
+
+#[tokio::test]
+async fn update_repeats_no_migration_that_lacks_the_one_before_it() {
+    let after =
+        |service: &str| format!("depends_on: {{{service}: {{condition: service_completed_successfully}}}}");
+    let mut shop = Shop::of(&format!(
+        "  migrate: {{image: 'migrate:$TAG'}}
+  seed: {{image: 'seed:$TAG', {}}}
+  web: {{image: 'web:1', restart: always, {}}}",
+        after("migrate"),
+        after("seed")
+    ));
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    shop.cancel().await;
+    shop.expect("update shop/web -e X=1 -d", &["new version of /shop/seed", REFUSAL, "exit 1"]).await;
+}

@@ -353,7 +353,15 @@ impl Sequence {
         let mut may_be_stuck = rounds < ROUNDS_TO_SETTLE;
         for _ in 0..rounds {
             let (may_fail, running) = (has_failed(self), self.shop.cluster.state.deployments.clone());
-            may_be_stuck |= may_fail;
+            // After a cancel, an instance may still have a version that fails. Others may wait for it.
+            may_be_stuck |= may_fail
+                || self
+                    .shop
+                    .cluster
+                    .state
+                    .instances
+                    .values()
+                    .any(|row| self.broken.contains(&self.image(row)));
             self.shop.step();
             let ended = self.shop.cluster.state.ended_deployments.values();
             for ended in ended.filter(|it| running.contains(&it.deployment.id)) {
