@@ -141,6 +141,8 @@ problem_codes! {
     AppUnhealthy = "app_unhealthy",
     /// An instance has waited for an agent for longer than a placement takes.
     AppPending = "app_pending",
+    /// During an upgrade no instance serves, and a new one has been starting for more than a minute.
+    AppDown = "app_down",
     UpgradePaused = "upgrade_paused",
     /// Instances are missing, and some are on unreachable agents.
     AppUnreachable = "app_unreachable",
@@ -240,7 +242,11 @@ impl ProblemCode {
         self.is_urgent_for_app()
             || matches!(
                 self,
-                Self::UpgradePaused | Self::AppUnreachable | Self::AppStarting | Self::UpgradeCancelled
+                Self::AppDown
+                    | Self::UpgradePaused
+                    | Self::AppUnreachable
+                    | Self::AppStarting
+                    | Self::UpgradeCancelled
             )
     }
 

@@ -15,13 +15,16 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
 /// An instance may wait this long for its placement without anything being wrong.
 const PLACEMENT_TIME: Duration = Duration::from_secs(3);
 
+/// An app that cannot run two versions at once is down during each upgrade. Most are back within this time.
+const DOWNTIME_MAX: Duration = Duration::from_secs(60);
+
 #[derive(Clone, Debug)]
 pub struct AppHealth<'a> {
     pub app: &'a AppId,
     pub status: AppStatus,
     /// The most urgent one.
     pub problem: Option<ProblemCode>,
-    /// For a failing app the time of its latest failure, for a pending one the start of the longest wait.
+    /// For a failing app the time of its latest failure, for a pending or down one the start of the longest wait.
     pub since: Option<Timestamp>,
     pub desired: usize,
     /// At most `desired`, although more may be ready during an upgrade.
@@ -121,6 +124,7 @@ fn health<'a>(
     let pending_since =
         instances.pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
     let is_short = ready < desired && deploying_since.is_none();
+    let down_since = if ready == 0 { down_since(state, row, now) } else { None };
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
@@ -132,6 +136,7 @@ fn health<'a>(
         _ if pending_since.is_some() && (is_short || deploying_since.is_some()) => {
             (Some(ProblemCode::AppPending), pending_since)
         }
+        _ if down_since.is_some() => (Some(ProblemCode::AppDown), down_since),
         _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
         _ if is_short && instances.has_unreachable => (Some(ProblemCode::AppUnreachable), None),
         _ if state.is_held_by_migration(&row.id) => (Some(ProblemCode::UpgradeCancelled), None),
@@ -144,4 +149,17 @@ fn health<'a>(
     let overdue = instances.awaited_ports.iter().filter(|(_, due_at)| *due_at <= now);
     let (app, not_listening) = (&row.id, overdue.map(|(task, _)| task.clone()).collect());
     AppHealth { app, status, problem, since, desired, ready, finished, not_listening, unknown_tasks, failure }
+}
+
+/// When an upgrade started a service that is still not ready. Its checks hide that until their grace period ends.
+fn down_since(state: &ClusterState, row: &AppRow, now: Timestamp) -> Option<Timestamp> {
+    let app = &row.id;
+    state.begun_rollout(app).filter(|_| row.last_good.is_some() && !state.is_command(app))?;
+    // That has a problem of its own.
+    if state.data_work_since(app).is_some() {
+        return None;
+    }
+    let tasks = state.app_instances(app).filter_map(|it| it.task.as_ref());
+    let starting = tasks.filter(|task| task.is_live() && !task.is_stopping() && task.ready_at.is_none());
+    starting.filter_map(|task| task.started_at).min().filter(|at| now.since(*at) > DOWNTIME_MAX)
 }

@@ -38,6 +38,7 @@ use platformd_core::domain::Sorting as _;
 use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
+use platformd_core::planner::unready_reason;
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
@@ -233,7 +234,12 @@ fn app_problem(
     let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
     let is_run_by_next_deploy = health.status == AppStatus::Failed
         && state.current(app).is_some_and(|current| current.spec.max_attempts().is_some());
+    let down_since = health.since.filter(|_| health.problem == Some(ProblemCode::AppDown));
     let causes = [
+        down_since.map(|at| {
+            let why = unready_reason(state, app, now).map(|why| format!(": {why}")).unwrap_or_default();
+            format!("its upgrade has left it without a ready instance for {} min{why}", now.since(at).as_secs() / 60)
+        }),
         state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
         (health.problem == Some(ProblemCode::UpgradeCancelled) && state.has_outdated_instances(app)).then(|| {
             format!(

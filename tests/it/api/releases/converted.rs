@@ -305,3 +305,29 @@ async fn database_that_becomes_ready_after_a_cancel_stays_upgraded_although_it_h
     shop.settle(Some("db"));
     assert_eq!(shop.spec("db").image(), Some("db:2"));
 }
+
+#[tokio::test]
+async fn status_reports_a_database_that_its_upgrade_leaves_down() {
+    const DOWN: &str =
+        "db: 1 desired, 1 not healthy; its upgrade has left it without a ready instance for 1 min";
+    for is_rolled_back in [false, true] {
+        let (mut shop, db) = shop_with_new_database().await;
+        shop.cluster.start_unready(&db);
+        if is_rolled_back {
+            shop.expect("rollback shop -d", &["exit 0"]).await;
+        }
+        for is_late in [false, true] {
+            shop.cluster.advance_time(Duration::from_secs(35));
+            shop.cluster.record(Vec::new());
+            shop.step();
+            let text = shop.expect("status shop", &["exit 0"]).await;
+            assert_eq!(text.contains(DOWN), is_late, "{text}");
+        }
+        let problems = shop.api().get("/v1/status").await.json()["problems"].clone();
+        assert_eq!((&problems[0]["code"], &problems[1]), (&json!("app_down"), &Value::Null), "{problems}");
+        assert_ne!(problems[0]["isTransient"], true);
+
+        shop.run_with(&[]);
+        assert!(!shop.expect("status shop", &["exit 0"]).await.contains("Needs attention"));
+    }
+}
