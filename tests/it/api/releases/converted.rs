@@ -109,7 +109,7 @@ async fn database_that_a_rollback_has_let_convert_its_data_stays_upgraded() {
 async fn rollback_shows_the_database_that_it_waits_for() {
     let (mut shop, db) = shop_with_new_database().await;
     shop.cluster.start_unready(&db);
-    let text = shop.follow("rollback shop --timeout 1s", |shop| shop.step()).await;
+    let text = shop.follow("rollback shop --timeout 1s", Shop::step).await;
     assert!(text.contains("/shop/db: 0 of 1 instances ready") && text.ends_with("exit 6"), "{text}");
 
     // The web app is back already, and only the database is left.
