@@ -238,7 +238,8 @@ fn app_problem(
     let causes = [
         down_since.map(|at| {
             let why = unready_reason(state, app, now).map(|why| format!(": {why}")).unwrap_or_default();
-            format!("its upgrade has left it without a ready instance for {} min{why}", now.since(at).as_secs() / 60)
+            let minutes = now.since(at).as_secs() / 60;
+            format!("is down, since its upgrade has had no ready instance for {minutes} min{why}; see 'platformd logs {app}'")
         }),
         state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
         (health.problem == Some(ProblemCode::UpgradeCancelled) && state.has_outdated_instances(app)).then(|| {

@@ -309,7 +309,7 @@ async fn database_that_becomes_ready_after_a_cancel_stays_upgraded_although_it_h
 #[tokio::test]
 async fn status_reports_a_database_that_its_upgrade_leaves_down() {
     const DOWN: &str =
-        "db: 1 desired, 1 not healthy; its upgrade has left it without a ready instance for 1 min";
+        "db: 1 desired, 1 not healthy; is down, since its upgrade has had no ready instance for 1 min";
     for is_rolled_back in [false, true] {
         let (mut shop, db) = shop_with_new_database().await;
         shop.cluster.start_unready(&db);
