@@ -257,7 +257,9 @@ impl Rollback<'_> {
         if !is_same && spec.instances == 0 && source.spec.instances > 0 && !spec.is_migration() {
             self.notes.push((app.clone(), format!("{app} stays stopped; 'platformd start {app}' starts it")));
         }
-        if !is_same || state.app_deployments(app).next().is_some() {
+        // A cancelled rollback has restored the definition, but not the instances.
+        let is_unfinished = self.target.apps.get(app) == Some(&version) && state.has_outdated_instances(app);
+        if !is_same || is_unfinished || state.app_deployments(app).next().is_some() {
             self.edits.push((app.clone(), Edit::Restore { spec: Box::new(spec), version }));
         }
     }

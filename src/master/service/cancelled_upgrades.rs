@@ -128,7 +128,8 @@ fn wait_for(
 }
 
 pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
-    let has_earlier = state.apps.get(app).is_some_and(|row| row.last_good.is_some());
+    let has_earlier =
+        state.apps.get(app).is_some_and(|row| row.last_good.is_some()) && !state.is_last_good(app);
     let way_back =
         if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
     let next = state.advice_for_migration(Some(migration));

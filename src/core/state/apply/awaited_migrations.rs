@@ -11,6 +11,7 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     if start.is_rollback || state.level() < Level::V0_4 {
         return;
     }
+    record_stopped(state, start);
     let actions = start.plan.steps.iter().flat_map(|step| &step.actions);
     let changed = actions.filter(|it| matches!(it.kind, ActionKind::Scale | ActionKind::Restart));
     let versions: Vec<&AppVersion> = changed.filter_map(|it| state.current(&it.app)).collect();
@@ -28,6 +29,25 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for (app, migration) in waits {
         if let Some(row) = state.apps.get_mut(&app) {
             row.awaited_migrations.insert(migration, start.version);
+        }
+    }
+}
+
+/// Lets a stopped app that gets a new definition wait for all migrations that have not succeeded. Otherwise that definition
+/// would count as one that has worked, and start without them.
+fn record_stopped(state: &mut ClusterState, start: &StartDeployment) {
+    let changed = start.changes.iter().filter_map(|change| change.content.as_deref());
+    for new in changed.filter(|it| it.spec.instances == 0 && it.last_config_change == start.version) {
+        // A migration that never had instances is turned off.
+        let is_stopped = |it: &&AppVersion| {
+            state.is_stopped_untried(it) && state.app_versions(&it.app).any(|(_, it)| it.spec.instances > 0)
+        };
+        let stopped = state.needed_migrations(&new.app, &new.spec).into_iter().filter(is_stopped);
+        let missing = stopped.chain(state.missing_migrations(&new.app, &new.spec));
+        for migration in missing.map(|it| it.app.clone()).collect::<Vec<AppId>>() {
+            if let Some(row) = state.apps.get_mut(&new.app) {
+                row.awaited_migrations.entry(migration).or_insert(start.version);
+            }
         }
     }
 }

@@ -158,3 +158,53 @@ async fn update_repeats_no_migration_that_lacks_the_one_before_it() {
     shop.cancel().await;
     shop.expect("update shop/web -e X=1 -d", &["new version of /shop/seed", REFUSAL, "exit 1"]).await;
 }
+
+#[tokio::test]
+async fn service_that_gets_a_new_version_while_it_is_stopped_waits_for_its_migration() {
+    for is_begun in [true, false] {
+        let mut shop = if is_begun { migrating_shop("").await } else { shop_before_migration().await };
+        for command in ["stop shop/migrate --force", "rollback shop/web"] {
+            shop.change(command, &[]).await;
+        }
+        let refusal = shop.expect("update shop/web --image web:2 -d", &[REFUSAL, "exit 1"]).await;
+        assert!(!refusal.contains("rollback"), "the service is back already: {refusal}");
+
+        shop.change("stop shop/web", &[]).await;
+        shop.change("update shop/web --image web:2", &[]).await;
+        shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
+        shop.change("start shop", &[]).await;
+        assert!(shop.cluster.state.has_app_finished(&id("migrate")) && shop.live("web").len() == 1);
+    }
+}
+
+#[tokio::test]
+async fn release_that_leaves_both_stopped_does_not_let_the_service_start_alone() {
+    let mut shop = Shop::released().await;
+    let compose = COMPOSE.replace("  migrate:\n", "  migrate:\n    scale: 0\n");
+    shop.write("compose.yaml", &compose.replace("  web:\n", "  web:\n    scale: 0\n"));
+    shop.edit(2, "");
+    shop.change("deploy .", &[]).await;
+    shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
+
+    // A migration that never had instances is turned off.
+    let mut unused = Shop::at(Level::LATEST);
+    unused.write("compose.yaml", &std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap());
+    unused.release(1, "").await;
+    unused.change("start shop/web", &[]).await;
+}
+
+#[tokio::test]
+async fn repeated_rollback_finishes_one_that_was_cancelled() {
+    for command in ["rollback shop", "rollback shop --to 1", "rollback shop/web --to 1"] {
+        let mut shop = Shop::at(Level::LATEST);
+        shop.write("compose.yaml", &COMPOSE.replacen("image: web:", "image: migrate:", 1));
+        shop.release(1, "").await;
+        shop.release(2, "").await;
+        shop.expect("rollback shop -d", &["exit 0"]).await;
+        shop.cancel().await;
+        assert!(shop.cluster.state.has_outdated_instances(&id("web")));
+        shop.expect(&format!("{command} -d"), &["exit 0"]).await;
+        assert_eq!(shop.run_with(&[("migrate:1", 0), ("migrate:2", 0)]), [0, 0], "{command}");
+        assert!(!shop.cluster.state.has_outdated_instances(&id("web")), "{command}");
+    }
+}

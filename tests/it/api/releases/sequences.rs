@@ -76,7 +76,7 @@ const COMMANDS: [&str; 36] = [
 enum Action {
     Release {
         has_new_db: bool,
-        /// Whether a JSON file has their `instances`.
+        /// Whether a JSON file has their `instances`. If not, every other release lacks those of the services, too.
         starts_migrations: bool,
         broken: Option<&'static str>,
     },
@@ -151,8 +151,11 @@ fn group(tag: u32, db_tag: u32, starts_migrations: bool) -> Value {
         },
         {"id": "worker", "instances": 1, "cpus": 0.1, "container": {"docker": docker("worker", tag)}, "dependencies": ["web"], "healthChecks": checks},
     ]});
-    for migration in group["apps"].as_array_mut().unwrap()[1..3].iter_mut().filter(|_| !starts_migrations) {
-        migration.as_object_mut().unwrap().remove("instances");
+    let without_instances = if tag.is_multiple_of(2) { 1..3 } else { 1..5 };
+    for app in
+        group["apps"].as_array_mut().unwrap()[without_instances].iter_mut().filter(|_| !starts_migrations)
+    {
+        app.as_object_mut().unwrap().remove("instances");
     }
     group
 }
