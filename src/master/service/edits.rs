@@ -264,6 +264,13 @@ pub(super) fn plan(
     )?;
     let stopped = super::stopped_migrations::check(access, state, &edits.apps, &planned.changes)?;
     planned.warnings.extend(stopped);
+    if !edits.make_rollback() {
+        planned.warnings.extend(super::stopped_migrations::stopped_dependencies(
+            access,
+            state,
+            &planned.changes,
+        ));
+    }
     planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
     planned.warnings.extend(super::rollbacks::older_writers(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);

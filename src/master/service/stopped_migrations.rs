@@ -1,9 +1,9 @@
-//! Checks new definitions whose migration is stopped, and so would not run before them.
+//! Checks new definitions whose migration is stopped, and so would not run before them, or lacks a stopped service.
 
 use super::cancelled_upgrades::refusal;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
-use platformd_core::planner::Edit;
+use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
 /// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
@@ -49,4 +49,32 @@ pub(super) fn check(
         }
     }
     Ok(warnings)
+}
+
+/// A warning for each migration that would run while a service that it needs stays stopped, as after a JSON file without
+/// `instances` is deployed to a stopped project.
+pub(super) fn stopped_dependencies(
+    access: &Access,
+    state: &ClusterState,
+    changes: &[AppChange],
+) -> Vec<(AppId, String)> {
+    let after = |id: &AppId| match changes.iter().find(|change| change.app == *id) {
+        Some(change) => change.content.as_deref(),
+        None => state.current(id),
+    };
+    let replaced = changes.iter().filter(|change| replaces_instances(state, change));
+    let runs = replaced.filter_map(|change| change.content.as_deref());
+    let warn = |migration: &AppVersion| {
+        let needed = migration.spec.dependencies.iter().filter_map(|id| after(state.apps.key(id.as_str())?));
+        let mut stopped = needed.filter(|it| it.spec.instances == 0 && !it.is_migration());
+        let (app, id) =
+            (&migration.app, &stopped.find(|it| authorization::app(access, state, &it.app).is_ok())?.app);
+        Some((
+            app.clone(),
+            format!(
+                "{app} runs while {id}, which it needs, stays stopped; 'platformd start {id}' starts that"
+            ),
+        ))
+    };
+    runs.filter(|it| it.is_migration() && it.spec.instances > 0).filter_map(warn).collect()
 }

@@ -208,3 +208,15 @@ async fn repeated_rollback_finishes_one_that_was_cancelled() {
         assert!(!shop.cluster.state.has_outdated_instances(&id("web")), "{command}");
     }
 }
+
+#[tokio::test]
+async fn warns_of_a_migration_whose_database_stays_stopped() {
+    const WARNING: &str = "/shop/migrate runs while /shop/db, which it needs, stays stopped";
+    let mut shop = Shop::released().await;
+    shop.change("stop shop", &[]).await;
+    shop.edit(2, "");
+    let text = shop.expect("deploy . --dry-run", &["exit 0"]).await;
+    assert!(!text.contains(WARNING), "a Compose file starts the database: {text}");
+    shop.write("compose.yaml", &COMPOSE.replace("  db:\n", "  db:\n    scale: 0\n"));
+    shop.expect("deploy . --dry-run", &[WARNING, "exit 0"]).await;
+}
