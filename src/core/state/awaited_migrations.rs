@@ -83,11 +83,9 @@ impl ClusterState {
         self.needed_migrations(app, spec).into_iter().filter(is_missing).collect()
     }
 
-    /// Whether a migration has no instances, and got its definition or was stopped without having succeeded in it.
-    pub fn is_stopped_untried(&self, migration: &AppVersion) -> bool {
-        migration.spec.instances == 0
-            && !self.is_last_good(&migration.app)
-            && !self.has_app_finished(&migration.app)
+    /// Whether neither a run nor a deployment of the current definition of a migration has succeeded.
+    pub fn is_untried(&self, migration: &AppId) -> bool {
+        !self.is_last_good(migration) && !self.has_app_finished(migration)
     }
 
     /// Whether it is the app's last good definition, as after a cancelled restart, or its instances were ready with it.

@@ -1,6 +1,7 @@
 //! Checks new definitions whose migration is stopped, and so would not run before them, or lacks a stopped service.
 
 use super::cancelled_upgrades::refusal;
+use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
@@ -37,7 +38,7 @@ pub(super) fn check(
             if authorization::app(access, state, id).is_err() {
                 continue;
             }
-            if !state.is_last_good(id) && !state.has_app_finished(id) {
+            if state.is_untried(id) {
                 return Err(refusal(state, app, id));
             }
             if stopped.spec.diff(&migration.spec) == SpecChange::Replace {
@@ -66,7 +67,7 @@ pub(super) fn stopped_dependencies(
     let runs = replaced.filter_map(|change| change.content.as_deref());
     let warn = |migration: &AppVersion| {
         let needed = migration.spec.dependencies.iter().filter_map(|id| after(state.apps.key(id.as_str())?));
-        let mut stopped = needed.filter(|it| it.spec.instances == 0 && !it.is_migration());
+        let mut stopped = needed.filter(|it| is_stopped(&it.spec) && !it.is_migration());
         let (app, id) =
             (&migration.app, &stopped.find(|it| authorization::app(access, state, &it.app).is_ok())?.app);
         Some((

@@ -39,11 +39,10 @@ fn record_stopped(state: &mut ClusterState, start: &StartDeployment) {
     let changed = start.changes.iter().filter_map(|change| change.content.as_deref());
     for new in changed.filter(|it| it.spec.instances == 0 && it.last_config_change == start.version) {
         // A migration that never had instances is turned off.
-        let is_stopped = |it: &&AppVersion| {
-            state.is_stopped_untried(it) && state.app_versions(&it.app).any(|(_, it)| it.spec.instances > 0)
+        let is_missing = |it: &&AppVersion| {
+            state.is_untried(&it.app) && state.app_versions(&it.app).any(|(_, it)| it.spec.instances > 0)
         };
-        let stopped = state.needed_migrations(&new.app, &new.spec).into_iter().filter(is_stopped);
-        let missing = stopped.chain(state.missing_migrations(&new.app, &new.spec));
+        let missing = state.needed_migrations(&new.app, &new.spec).into_iter().filter(is_missing);
         for migration in missing.map(|it| it.app.clone()).collect::<Vec<AppId>>() {
             if let Some(row) = state.apps.get_mut(&new.app) {
                 row.awaited_migrations.entry(migration).or_insert(start.version);

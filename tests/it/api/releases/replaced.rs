@@ -220,3 +220,15 @@ async fn warns_of_a_migration_whose_database_stays_stopped() {
     shop.write("compose.yaml", &COMPOSE.replace("  db:\n", "  db:\n    scale: 0\n"));
     shop.expect("deploy . --dry-run", &[WARNING, "exit 0"]).await;
 }
+
+#[tokio::test]
+async fn service_can_be_changed_while_it_is_stopped_after_a_failed_release() {
+    let mut shop = Shop::released().await;
+    shop.begin(2).await;
+    shop.run_with(&[("web:2", 1)]);
+    assert!(shop.cluster.state.has_failed_last_run(&id("migrate")));
+    for command in ["stop shop/web", "update shop/web -e X=1", "start shop/web"] {
+        shop.change(command, &[]).await;
+    }
+    assert_eq!((shop.live("web").len(), shop.spec("web").image()), (1, Some("web:1")));
+}
