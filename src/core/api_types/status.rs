@@ -232,9 +232,9 @@ problem_codes! {
 }
 
 impl ProblemCode {
-    /// Whether an app lacks instances, and will not get them by waiting.
+    /// Whether an app lacks instances, and may not get them by waiting.
     pub fn is_urgent_for_app(self) -> bool {
-        matches!(self, Self::AppFailing | Self::AppUnhealthy | Self::AppPending)
+        matches!(self, Self::AppFailing | Self::AppUnhealthy | Self::AppPending | Self::AppDown)
     }
 
     /// Whether an app does not have the instances of its definition. These problems turn into each other.
@@ -242,11 +242,7 @@ impl ProblemCode {
         self.is_urgent_for_app()
             || matches!(
                 self,
-                Self::AppDown
-                    | Self::UpgradePaused
-                    | Self::AppUnreachable
-                    | Self::AppStarting
-                    | Self::UpgradeCancelled
+                Self::UpgradePaused | Self::AppUnreachable | Self::AppStarting | Self::UpgradeCancelled
             )
     }
 

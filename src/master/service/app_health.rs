@@ -124,7 +124,7 @@ fn health<'a>(
     let pending_since =
         instances.pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
     let is_short = ready < desired && deploying_since.is_none();
-    let down_since = if ready == 0 { down_since(state, row, now) } else { None };
+    let down_since = if ready == 0 && !current.is_migration() { down_since(state, row, now) } else { None };
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),

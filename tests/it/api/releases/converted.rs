@@ -331,3 +331,22 @@ async fn status_reports_a_database_that_its_upgrade_leaves_down() {
         assert!(!shop.expect("status shop", &["exit 0"]).await.contains("Needs attention"));
     }
 }
+
+#[tokio::test]
+async fn status_does_not_report_a_long_migration_as_down() {
+    // Most apps from JSON have a port by default.
+    let mut shop = Shop::of(
+        "  migrate: {image: 'migrate:$TAG', ports: ['9000'], x-platformd: {upgradeStrategy: {deadlineSeconds: 600}}}
+  web: {image: 'web:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}",
+    );
+    shop.release(1, "").await;
+    // No finished instance is left that would count as ready.
+    shop.change("stop shop/migrate", &[]).await;
+    shop.begin(2).await;
+    shop.run_until_migration();
+    shop.cluster.start_unready(&shop.live("migrate")[0].id);
+    shop.cluster.advance_time(Duration::from_secs(70));
+    shop.cluster.record(Vec::new());
+    let text = shop.expect("status shop", &["deploying", "exit 0"]).await;
+    assert!(!text.contains("is down"), "{text}");
+}
