@@ -70,15 +70,24 @@ async fn undo_keeps_a_database_that_was_ready_if_it_is_asked_to() {
 
 /// Its second release has placed the instance of the database that is returned.
 async fn shop_with_new_database() -> (Shop, InstanceId) {
-    let mut shop = Shop::of(
-        "  db: {image: 'db:$TAG', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
-  web: {image: 'web:$TAG', restart: always, depends_on: {db: {condition: service_healthy}}}",
-    );
+    shop_with_new_database_and("web:$TAG").await
+}
+
+pub(super) async fn shop_with_new_database_and(web_image: &str) -> (Shop, InstanceId) {
+    let mut shop = Shop::of(&format!(
+        "  db: {{image: 'db:$TAG', restart: always, volumes: ['data:/data'], healthcheck: {{test: 'true'}}}}
+  web: {{image: '{web_image}', restart: always, depends_on: {{db: {{condition: service_healthy}}}}}}"
+    ));
     shop.release(1, "").await;
     shop.begin(2).await;
+    let db = await_new_instance(&mut shop, "db");
+    (shop, db)
+}
+
+fn await_new_instance(shop: &mut Shop, service: &str) -> InstanceId {
     loop {
-        if let Some(new) = shop.live("db").into_iter().find(|row| !shop.cluster.state.is_outdated(row)) {
-            return (shop, new.id);
+        if let Some(new) = shop.live(service).into_iter().find(|row| !shop.cluster.state.is_outdated(row)) {
+            return new.id;
         }
         shop.cluster.apply_agent_updates();
         shop.step();
@@ -330,6 +339,29 @@ async fn status_reports_a_database_that_its_upgrade_leaves_down() {
         shop.run_with(&[]);
         assert!(!shop.expect("status shop", &["exit 0"]).await.contains("Needs attention"));
     }
+}
+
+#[tokio::test]
+async fn status_counts_the_down_apps_that_it_does_not_list() {
+    let service = |at: u32| {
+        format!(
+            "  db{at}: {{image: 'db:$TAG', restart: always, volumes: ['./{at}:/data'], healthcheck: {{test: 'true'}}}}\n"
+        )
+    };
+    let mut shop = Shop::of(&(0..22).map(service).collect::<String>());
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    for at in 0..22 {
+        let db = await_new_instance(&mut shop, &format!("db{at}"));
+        shop.cluster.start_unready(&db);
+    }
+    shop.cluster.advance_time(Duration::from_secs(70));
+    shop.cluster.record(Vec::new());
+    let status = shop.api().get("/v1/status").await.json();
+    assert_eq!(
+        (&status["problems"][19]["code"], &status["problemsLeftOut"]),
+        (&json!("app_down"), &json!(2))
+    );
 }
 
 #[tokio::test]
