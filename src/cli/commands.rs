@@ -42,3 +42,4 @@ pub mod tokens;
 pub(super) mod top;
 pub(super) mod update;
 pub mod volumes;
+pub(super) mod wait;

@@ -51,12 +51,14 @@ struct Followed {
     has_shown_unhealthy_task: bool,
 }
 
-/// What it means that a migration is back at its earlier version, after a later run has failed or was aborted.
+/// What the followed changes are to the command.
 #[derive(Clone, Copy, PartialEq)]
-enum FailedRun {
-    /// The change has taken effect all the same, for example the rollback that has aborted the run.
-    IsMentioned,
-    IsError,
+pub(super) enum Origin {
+    Own,
+    OwnRollback,
+    /// Another command has made them, and the caller wants to know whether the apps have done their work. So it is an error
+    /// if a migration is back at its earlier version, after a later run has failed or was aborted.
+    Earlier,
 }
 
 /// Waits until the changes have taken effect.
@@ -68,19 +70,16 @@ pub(super) async fn follow(
     changes: &[Change],
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    print_ports(master, wait(master, changes, flags).await?).await
+    follow_as(master, changes, flags, Origin::Own).await
 }
 
-/// As [`follow`], for a change that another command has made. The caller wants to know whether the app has done its work.
-pub(super) async fn follow_earlier(
+pub(super) async fn follow_as(
     master: &MasterClient,
-    change: Change,
+    changes: &[Change],
     flags: &FollowFlags,
+    origin: Origin,
 ) -> Result<(), ExitError> {
-    print_ports(master, watch(master, &[change], flags, FailedRun::IsError).await?).await
-}
-
-async fn print_ports(master: &MasterClient, running: Option<Vec<AppId>>) -> Result<(), ExitError> {
+    let running = watch(master, changes, flags, origin).await?;
     let ports = ports::service_ports(master, &running.iter().flatten().collect::<Vec<_>>()).await;
     ports.iter().try_for_each(|line| print(&format!("{line}\n")))
 }
@@ -91,14 +90,14 @@ pub(super) async fn wait(
     changes: &[Change],
     flags: &FollowFlags,
 ) -> Result<Option<Vec<AppId>>, ExitError> {
-    watch(master, changes, flags, FailedRun::IsMentioned).await
+    watch(master, changes, flags, Origin::Own).await
 }
 
 async fn watch(
     master: &MasterClient,
     changes: &[Change],
     flags: &FollowFlags,
-    failed_run: FailedRun,
+    origin: Origin,
 ) -> Result<Option<Vec<AppId>>, ExitError> {
     let mut screen = Progress::new(Screen::stdout());
     if flags.detach {
@@ -112,7 +111,7 @@ async fn watch(
         return screen.update(lines.collect()).map(|()| None);
     }
     tokio::select! {
-        end = follow_all(master, changes, flags.timeout, failed_run, &mut screen) => end.map(Some),
+        end = follow_all(master, changes, flags.timeout, origin, &mut screen) => end.map(Some),
         _ = tokio::signal::ctrl_c() => {
             let text = "interrupted; the deployment continues; 'platformd status' shows it";
             Err(ExitError::new(exit_code::FAILED, text))
@@ -142,7 +141,7 @@ async fn follow_all(
     master: &MasterClient,
     changes: &[Change],
     timeout: Duration,
-    failed_run: FailedRun,
+    origin: Origin,
     screen: &mut Progress,
 ) -> Result<Vec<AppId>, ExitError> {
     let (started, mut last_response, mut tag) = (Instant::now(), Instant::now(), None);
@@ -157,7 +156,7 @@ async fn follow_all(
                 let mut failures = 0;
                 for (one, progress) in followed.iter_mut().zip(response.changes) {
                     failures += usize::from(progress.failure.is_some());
-                    one.update(progress, failures <= DETAILED_MAX, screen)?;
+                    one.update(progress, failures <= DETAILED_MAX, origin, screen)?;
                     one.print_unhealthy_task(master, screen).await?;
                 }
                 let lines = if changes.len() > DETAILED_MAX {
@@ -189,11 +188,17 @@ async fn follow_all(
             let problem =
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-            let text = format!("not done after {} s{why}; the deployment continues", limit.as_secs());
+            let next = match unfinished().next() {
+                Some(first) if unfinished().all(|it| it.change.deployment.is_empty()) => {
+                    format!("'platformd explain {}' says more", first.change.app)
+                }
+                _ => "the deployment continues".to_owned(),
+            };
+            let text = format!("not done after {} s{why}; {next}", limit.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
         }
     }
-    if failed_run == FailedRun::IsError
+    if origin == Origin::Earlier
         && let Some(failed) = followed.iter().find(|it| it.progress.has_failed_run)
     {
         let id = &failed.change.app;
@@ -242,6 +247,7 @@ impl Followed {
         &mut self,
         progress: ChangeProgress,
         prints_failure: bool,
+        origin: Origin,
         screen: &mut Progress,
     ) -> Result<(), ExitError> {
         let id = self.change.app.clone();
@@ -273,12 +279,17 @@ impl Followed {
                 format!("the deployment has ended, because {}", progress.reason.unwrap_or_default())
             }
             Outcome::RolledBack => {
-                let apps = match progress.rolled_back.split_last() {
-                    None => format!("{id} was"),
-                    Some((only, [])) => format!("{only} was"),
-                    Some((last, others)) => format!("{} and {last} were", others.join(", ")),
+                let (apps, verb) = match progress.rolled_back.split_last() {
+                    None => (id.to_string(), "was"),
+                    Some((only, [])) => (only.clone(), "was"),
+                    Some((last, others)) => (format!("{} and {last}", others.join(", ")), "were"),
                 };
-                format!("{apps} rolled back, because {}", progress.reason.unwrap_or_default())
+                let reason = progress.reason.unwrap_or_default();
+                if origin == Origin::OwnRollback {
+                    format!("the rollback has failed, and was undone for {apps}, because {reason}")
+                } else {
+                    format!("{apps} {verb} rolled back, because {reason}")
+                }
             }
             Outcome::DoesNotStart if progress.reason.is_some() => {
                 let what = if progress.must_end { "has not succeeded" } else { "does not start" };

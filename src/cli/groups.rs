@@ -23,7 +23,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    async fn find(master: &MasterClient, id: AppId) -> Result<Option<Self>, ExitError> {
+    pub(crate) async fn find(master: &MasterClient, id: AppId) -> Result<Option<Self>, ExitError> {
         let Apps { mut apps } = get(master, &format!("{}&id={id}/", apps::LIST_PATH)).await?;
         apps.retain(|app| apps::is_in_group(&app.id, &id));
         if apps.is_empty() {

@@ -10,7 +10,7 @@ use crate::client::without_leader::{FindLocalMaster, look};
 use crate::commands::lock;
 use crate::commands::{
     autoscale, changes, deploy, events, exec, files, import, kv, logs, ps, releases, rollback, status, top,
-    update, volumes,
+    update, volumes, wait,
 };
 use crate::{ExitError, MasterAddress, OutputFormat};
 use platformd_core::domain::parse_duration;
@@ -232,13 +232,13 @@ pub enum AppCommand {
         #[command(flatten)]
         follow: FollowFlags,
     },
-    /// Wait for the latest deployment of an app, and exit with 6 if it has failed
+    /// Wait for the latest deployment of an app or a project, and exit with 6 if it has failed
     ///
     /// Other commands wait themselves, unless you pass --detach.
     Wait {
         #[command(flatten)]
         master: MasterAddress,
-        /// Path of the app
+        /// Path of an app, a project or a group
         app: String,
         /// How long to wait
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
@@ -376,9 +376,9 @@ pub(crate) fn run(
         AppCommand::Resume { master, app, follow } => {
             Box::pin(async move { changes::resume(&master.connect()?, &app, &follow).await })
         }
-        AppCommand::Wait { master, app, timeout } => Box::pin(async move {
-            changes::wait(&master.connect()?, &app, &FollowFlags { detach: false, timeout }).await
-        }),
+        AppCommand::Wait { master, app, timeout } => {
+            Box::pin(async move { wait::wait(&master.connect()?, &app, timeout).await })
+        }
         AppCommand::Volumes(command) => Box::pin(volumes::run(command)),
         AppCommand::Kv(command) => Box::pin(kv::run(command)),
         #[cfg(target_os = "linux")]

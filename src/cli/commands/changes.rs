@@ -1,35 +1,29 @@
 //! Commands that change apps and groups: `scale`, `stop`, `start`, `restart`, `delete`, `promote`, `pause` and
-//! `resume`; and `wait`.
+//! `resume`.
 
 mod group;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use hyper::Method;
-use tokio::time::Instant;
 
 use super::logs::{self, Source};
 use super::{app_data, ps, releases, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
-use crate::client::http::{MasterClient, get, get_optional, send, send_change};
+use crate::client::http::{MasterClient, get_optional, send, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::{App, OneApp, Tasks};
 use crate::follow::accepted::accepted;
-use crate::follow::{Change, ChangeKind, follow, follow_earlier};
+use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::print;
 use crate::output::screen::confirm;
 use crate::output::table::{count_of, join};
 use crate::{ExitError, FollowFlags, exit_code};
-use platformd_core::api_types::deployments::{Deployment, DeploymentList, DeploymentStatus};
 use platformd_core::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
 pub(super) const COMPARED_VERSIONS_MAX: usize = 20;
-
-/// How often `wait` checks whether the deployment of a changed key has started.
-const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn scale(
     master: &MasterClient,
@@ -316,53 +310,4 @@ async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result
         send_change(master, Method::POST, &path, None).await?.check(master)?;
     }
     Ok(Change::new(id, deployment, app.version, ChangeKind::Definition))
-}
-
-/// Waits until the deployment for the changed keys of an app has started. Returns the rest of `timeout`.
-async fn wait_for_pending_keys(
-    master: &MasterClient,
-    id: &AppId,
-    timeout: Duration,
-) -> Result<Duration, ExitError> {
-    let started = Instant::now();
-    let mut rest = timeout;
-    while apps::explain(master, id).await?.has_pending_keys {
-        if rest.is_zero() {
-            let text = format!(
-                "not done after {} s: a changed key of {id} is not deployed yet; 'platformd status {id}' shows earlier deployments",
-                timeout.as_secs()
-            );
-            return Err(ExitError::new(exit_code::NOT_RUNNING, text));
-        }
-        tokio::time::sleep(KEY_POLL_INTERVAL).await;
-        rest = timeout.saturating_sub(started.elapsed());
-    }
-    Ok(rest)
-}
-
-/// Waits for the latest deployment of an app, apart from automatic rollbacks. If it has ended, reports its outcome. A deployment
-/// that a changed key is about to start counts as the latest.
-pub(crate) async fn wait(
-    master: &MasterClient,
-    name: &str,
-    follow_flags: &FollowFlags,
-) -> Result<(), ExitError> {
-    let id = resolve_app(master, name).await?;
-    let timeout = wait_for_pending_keys(master, &id, follow_flags.timeout).await?;
-    let app = apps::find(master, &id).await?;
-    let running: DeploymentList = get(master, "/v1/deployments").await?;
-    let ended: DeploymentList = get(master, "/v1/deployments?ended=true").await?;
-    // A deployment that finishes a cancelled one replaces instances without changing their definition.
-    let is_affected = |it: &Deployment| {
-        app.running_deployment() == Some(it.id.as_str()) || it.changed_apps().any(|app| app == id.as_str())
-    };
-    let is_wanted = |it: &&Deployment| !it.is_rollback() && is_affected(it);
-    let all = running.deployments.iter().chain(&ended.deployments).filter(is_wanted);
-    let latest = all.max_by_key(|it| it.plan.as_ref().map(|plan| &plan.started_at));
-    // A rollback that a user has started replaces the deployment that it has cancelled.
-    let has_failed = latest.is_some_and(|it| it.status == DeploymentStatus::Failed);
-    let followed = app.running_deployment().filter(|_| !has_failed).or(latest.map(|it| it.id.as_str()));
-    let change =
-        Change::new(id, followed.unwrap_or_default().to_owned(), app.version, ChangeKind::Definition);
-    follow_earlier(master, change, &FollowFlags { detach: follow_flags.detach, timeout }).await
 }

@@ -15,7 +15,7 @@ use crate::client::marathon::App;
 use crate::definitions::{definition, replace, restore_pod};
 use crate::documents::print_warnings;
 use crate::follow::accepted::started_changes;
-use crate::follow::{Change, ChangeKind, follow};
+use crate::follow::{Change, ChangeKind, Origin, follow, follow_as};
 use crate::groups::{self, Named};
 use crate::old_masters::needs_upgrade;
 use crate::output::{print, print_note};
@@ -139,7 +139,7 @@ async fn follow_rollback(
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let awaited = std::mem::take(&mut response.awaited);
-    follow(master, &started_changes(response, ChangeKind::Definition), flags).await?;
+    follow_as(master, &started_changes(response, ChangeKind::Definition), flags, Origin::OwnRollback).await?;
     for id in awaited.iter().filter(|_| !flags.detach) {
         if apps::find_with_summary(master, id).await?.summary.status == AppStatus::Failed {
             print_warnings(&[format!(
@@ -205,7 +205,7 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
         replace(master, &id, &app, &definition, true, Some(version)).await?
     };
     announce()?;
-    follow(master, &[change], &flags.follow).await
+    follow_as(master, &[change], &flags.follow, Origin::OwnRollback).await
 }
 
 /// `None` unless `to` is the number of a release that has the app.

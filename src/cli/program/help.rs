@@ -38,7 +38,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("promote", "Send all requests to the new version"),
             ("pause", "Stop an upgrade for a while"),
             ("resume", "Continue a paused upgrade"),
-            ("wait", "Wait for the latest deployment of an app"),
+            ("wait", "Wait for the latest deployment of an app or a project"),
         ],
     ),
     (

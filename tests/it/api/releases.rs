@@ -4,6 +4,7 @@ mod cancelled;
 mod converted;
 mod lifecycle;
 mod mounts;
+mod outcomes;
 mod replaced;
 mod resources;
 mod restored;

@@ -1,0 +1,70 @@
+//! What commands report about a project: none succeeds while a part of it is down, and each names the next step.
+
+use super::cancelled::shop_before_migration;
+use super::*;
+
+#[tokio::test]
+async fn rollback_that_fails_is_not_called_rolled_back() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    let text = shop.follow("rollback shop/web", |shop| shop.settle(Some("web"))).await;
+    assert!(text.contains("the rollback has failed, and was undone for /shop/web, because"), "{text}");
+    assert!(text.ends_with("exit 6"), "{text}");
+    assert_eq!(shop.spec("web").image(), Some("web:2"));
+}
+
+#[tokio::test]
+async fn wait_follows_the_release_of_a_project() {
+    for (failing, end) in [(None, "exit 0"), (Some("migrate"), "exit 6"), (Some("web"), "exit 6")] {
+        let mut shop = shop_before_migration().await;
+        shop.expect("wait shop --timeout 1s", &["not done after 1 s", "exit 6"]).await;
+        let text = shop.follow("wait shop", |shop| shop.settle(failing)).await;
+        assert!(text.ends_with(end), "{failing:?}: {text}");
+        shop.expect("wait shop", &[end]).await;
+    }
+}
+
+#[tokio::test]
+async fn wait_reports_a_failed_release_until_the_next_one() {
+    let define = |shop: &Shop, web: u32, worker: u32| {
+        shop.define(&format!(
+            "  web: {{image: 'web:{web}', restart: always}}\n  worker: {{image: 'worker:{worker}', restart: always}}"
+        ));
+    };
+    let mut shop = Shop::at(Level::LATEST);
+    define(&shop, 1, 1);
+    shop.release(1, "").await;
+    define(&shop, 1, 2);
+    shop.begin(1).await;
+    shop.settle(Some("worker"));
+    shop.change("scale shop/web 2", &[]).await;
+    shop.expect("wait shop", &["/shop/worker was rolled back", "exit 6"]).await;
+
+    define(&shop, 2, 1);
+    shop.release(1, "").await;
+    shop.expect("wait shop", &["exit 0"]).await;
+}
+
+#[tokio::test]
+async fn wait_reports_the_rollback_that_follows_a_failed_release() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    shop.begin(3).await;
+    shop.settle(Some("web"));
+    shop.change("rollback shop --to 1", &[]).await;
+    for name in ["shop", "shop/web"] {
+        shop.expect(&format!("wait {name}"), &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn wait_expects_a_pruned_service_to_be_deleted() {
+    let mut shop = Shop::at(Level::LATEST);
+    shop.add_services(WORKER);
+    shop.release(1, "").await;
+    shop.add_services("");
+    shop.edit(2, "");
+    shop.expect("deploy . --prune -d", &["exit 0"]).await;
+    let text = shop.follow("wait shop", |shop| shop.settle(None)).await;
+    assert!(text.contains("/shop/worker: deleted") && text.ends_with("exit 0"), "{text}");
+}
