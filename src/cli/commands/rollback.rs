@@ -2,9 +2,11 @@
 //!
 //! It replaces a running deployment, since that is usually the one to undo.
 
+mod unchanged;
 pub(super) mod version;
 
 use hyper::{Method, StatusCode};
+use tokio::time::Instant;
 
 use self::version::{RollbackTarget, find_rollback_target};
 use super::deploy::{confirm_dangers, preview};
@@ -119,17 +121,20 @@ async fn roll_back_project(
     if flags.dry_run {
         return Ok(());
     }
+    let (started, target) = (Instant::now(), planned.restores.unwrap_or_default());
     if planned.changes.is_empty() {
-        let target = planned.restores.unwrap_or_default();
-        return print(&format!(
-            "{id}: nothing to change for release {target}; --to RELEASE chooses another one\n"
-        ));
+        print(&format!("{id}: nothing to change for release {target}; --to RELEASE chooses another one\n"))?;
+    } else {
+        // Another release may have begun since the dry run.
+        let request = RollbackRequest { to: planned.restores, dry_run: false, ..request };
+        let response = post(master, &resource, Json::of(&request), exit_code::FAILED).await?;
+        response.releases.iter().try_for_each(releases::announce)?;
+        follow_rollback(master, response, &flags.follow).await?;
     }
-    // Another release may have begun since the dry run.
-    let request = RollbackRequest { to: planned.restores, dry_run: false, ..request };
-    let response = post(master, &resource, Json::of(&request), exit_code::FAILED).await?;
-    response.releases.iter().try_for_each(releases::announce)?;
-    follow_rollback(master, response, &flags.follow).await
+    if flags.follow.detach {
+        return Ok(());
+    }
+    unchanged::wait_until_up(master, id, target, flags.follow.timeout.saturating_sub(started.elapsed())).await
 }
 
 /// A rollback succeeds even if a migration fails that it has waited for, so that failure is only a warning.
@@ -232,7 +237,7 @@ async fn follow_automatic(
     flags: &RollbackFlags,
 ) -> Result<(), ExitError> {
     print(&format!(
-        "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION chooses that version, or an earlier one\n"
+        "{id}: already rolled back after the failed or cancelled upgrade at {undone}; --to VERSION chooses that version, or an earlier one\n"
     ))?;
     // The automatic rollback may not have finished.
     if let Some(running) = app.running_deployment()

@@ -1,7 +1,40 @@
 //! What commands report about a project: none succeeds while a part of it is down, and each names the next step.
 
 use super::cancelled::shop_before_migration;
+use super::converted::shop_with_new_database_and;
 use super::*;
+
+const DATABASE_IS_DOWN: &str = "/shop/db: 0 of 1 instances ready";
+
+#[tokio::test]
+async fn rollback_with_nothing_to_change_waits_for_the_kept_database() {
+    let (mut shop, db) = shop_with_new_database_and("web:1").await;
+    shop.cluster.start_unready(&db);
+    shop.expect("rollback shop --timeout 1s", &["nothing to change", DATABASE_IS_DOWN, "exit 6"]).await;
+    let text = shop.expect("rollback shop -d", &["nothing to change", "exit 0"]).await;
+    assert!(!text.contains("started"), "{text}");
+
+    let text = shop.follow("rollback shop", |shop| drop(shop.run_with(&[]))).await;
+    assert!(text.contains("/shop/db: 1 of 1 instances ready") && text.ends_with("exit 0"), "{text}");
+}
+
+#[tokio::test]
+async fn rollback_waits_for_a_service_of_the_release_that_it_does_not_change() {
+    for (down, is_awaited) in [("db", true), ("tool", false)] {
+        let mut shop = Shop::released().await;
+        shop.release(2, "").await;
+        shop.change("run --name shop/tool tool:1", &[]).await;
+        shop.end(&shop.live(down)[0], TaskState::Failed, 1);
+        let finish_rollback = |shop: &mut Shop| {
+            shop.settle(None);
+            shop.end(&shop.live(down)[0], TaskState::Failed, 1);
+        };
+        let text = shop.follow("rollback shop --timeout 1s", finish_rollback).await;
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        assert_eq!(text.contains(DATABASE_IS_DOWN), is_awaited, "{text}");
+        assert!(text.ends_with(if is_awaited { "exit 6" } else { "exit 0" }), "{text}");
+    }
+}
 
 #[tokio::test]
 async fn rollback_that_fails_is_not_called_rolled_back() {
