@@ -153,6 +153,14 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
                     Some(AppDeployment::of(state, row, current_actions(row).find(|it| it.app == *app)?, now))
                 });
             progress.notes = notes(context, state, app, upgrade.as_ref(), now);
+            // A migration that is followed, too, has its own progress.
+            if !state.awaited_migrations(app).any(|it| changes.iter().any(|other| other.app == *it))
+                && let Some(migration) = state.name_awaited_migration(app)
+            {
+                progress
+                    .notes
+                    .push(Note::new(NoteCode::DependencyStarting, format!("waits for {migration}")));
+            }
             progress.unhealthy_task =
                 failures::unhealthy_task(state, app, now).map(|task| task.id.to_string());
             // After a change of the leader, the upgrade has a problem while its deadline runs again.

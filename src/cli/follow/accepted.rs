@@ -42,7 +42,11 @@ pub(crate) async fn locked(master: &MasterClient, deployments: &[String], apps: 
         let upgrade =
             deployment.apps.iter().find(|it| it.upgrade.as_ref().is_some_and(|it| it.paused_since.is_some()));
         paused = paused.or(upgrade.map(|it| it.app.clone()));
-        let names: BTreeSet<&str> = deployment.changed_apps().collect();
+        // The apps of earlier steps are done.
+        let mut names: BTreeSet<&str> = deployment.apps.iter().map(|it| it.app.as_str()).collect();
+        if !apps.iter().any(|app| names.contains(app.as_str())) {
+            names = deployment.changed_apps().collect();
+        }
         // With `--prune`, the change also concerns apps that are not named.
         let named = apps.iter().map(AppId::as_str).find(|app| apps.len() == 1 || names.contains(app));
         changed = changed.or(named.or(names.first().copied()).map(str::to_owned));

@@ -194,7 +194,8 @@ pub enum NoteCode {
     ServiceDown,
     /// A migration or a start that no deadline stops takes long.
     LongDataWork,
-    /// An app with limited attempts waits for a dependency that the deployment does not change.
+    /// An app waits for a migration that the request does not follow, or has limited attempts and waits for a dependency
+    /// that the deployment does not change.
     DependencyStarting,
     /// Sent by another release.
     #[default]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::project_edits::project_to_start;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecVersion};
 use platformd_core::planner::{Edit, TargetApp, renew_app};
@@ -132,7 +133,10 @@ pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> S
         state.apps.get(app).is_some_and(|row| row.last_good.is_some()) && !state.is_last_good(app);
     let way_back =
         if has_earlier { format!(", or go back with 'platformd rollback {app}'") } else { String::new() };
-    let next = state.advice_for_migration(Some(migration));
+    let next = match project_to_start(state, app, migration) {
+        Some(project) => format!("start both in order with 'platformd start {project}'"),
+        None => state.advice_for_migration(Some(migration)).to_owned(),
+    };
     ServiceError::Invalid(format!(
         "this would start the new version of {app}, but its migration {migration} has not succeeded; {next}{way_back}"
     ))

@@ -138,6 +138,16 @@ fn runs_at_start(state: &ClusterState, project: &AppId, migration: &AppId, app: 
     (is_started || state.is_migration_under_way(migration)) && !state.is_migration_behind(migration, app)
 }
 
+/// The project whose start runs a stopped migration, and then the stopped app that waits for it.
+pub(super) fn project_to_start(state: &ClusterState, app: &AppId, migration: &AppId) -> Option<AppId> {
+    let project = app.project()?;
+    let is_started = spec_before_stop(state, app).is_some()
+        && spec_before_stop(state, migration).is_some()
+        && state.awaited_migrations(app).any(|it| it == migration)
+        && state.awaited_migrations(app).all(|it| runs_at_start(state, &project, it, app));
+    is_started.then_some(project)
+}
+
 fn roll_back(
     state: &ClusterState,
     project: &AppId,

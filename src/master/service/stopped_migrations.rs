@@ -66,7 +66,8 @@ pub(super) fn stopped_dependencies(
     let replaced = changes.iter().filter(|change| replaces_instances(state, change));
     let runs = replaced.filter_map(|change| change.content.as_deref());
     let warn = |migration: &AppVersion| {
-        let needed = migration.spec.dependencies.iter().filter_map(|id| after(state.apps.key(id.as_str())?));
+        let needed =
+            state.direct_dependencies(&migration.app, &migration.spec).filter_map(|(_, id)| after(id));
         let mut stopped = needed.filter(|it| is_stopped(&it.spec) && !it.is_migration());
         let (app, id) =
             (&migration.app, &stopped.find(|it| authorization::app(access, state, &it.app).is_ok())?.app);

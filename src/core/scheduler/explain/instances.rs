@@ -145,8 +145,8 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
             return "Its last run failed or was aborted. Check the data that it may have changed.".to_owned();
         }
         format!(
-            "This version has finished, but a later run failed or was aborted. Check the data that it may have changed. \
-             Then deploy a corrected version, or run this one again with 'platformd restart {app}'."
+            "This version has finished, but a later run failed or was aborted; 'platformd logs {app}' shows its output. Check the \
+             data that it may have changed. Then deploy a corrected version, or run this one again with 'platformd restart {app}'."
         )
     })
 }

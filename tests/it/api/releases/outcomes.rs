@@ -1,7 +1,8 @@
 //! What commands report about a project: none succeeds while a part of it is down, and each names the next step.
 
-use super::cancelled::shop_before_migration;
+use super::cancelled::{REFUSAL, shop_before_migration};
 use super::converted::shop_with_new_database_and;
+use super::lifecycle::migrating_shop;
 use super::*;
 
 const DATABASE_IS_DOWN: &str = "/shop/db: 0 of 1 instances ready";
@@ -100,4 +101,35 @@ async fn wait_expects_a_pruned_service_to_be_deleted() {
     shop.expect("deploy . --prune -d", &["exit 0"]).await;
     let text = shop.follow("wait shop", |shop| shop.settle(None)).await;
     assert!(text.contains("/shop/worker: deleted") && text.ends_with("exit 0"), "{text}");
+}
+
+#[tokio::test]
+async fn names_the_migration_that_a_command_waits_for() {
+    const NOTE: &str = "/shop/web: waits for its migration /shop/migrate";
+    let mut shop = migrating_shop("").await;
+    let text = shop.expect("wait shop --timeout 1s", &["/shop/migrate: 1 of 1 instances running"]).await;
+    assert!(!text.contains(NOTE), "{text}");
+    shop.expect("stop shop/web --force -d", &["exit 0"]).await;
+    shop.expect("start shop/web --force --timeout 1s", &[NOTE, "exit 6"]).await;
+}
+
+#[tokio::test]
+async fn refusal_names_the_service_that_the_running_release_has_reached() {
+    let mut shop = migrating_shop("").await;
+    shop.end(&shop.live("migrate")[0], TaskState::Finished, 0);
+    (0..3).for_each(|_| shop.step());
+    shop.edit(3, "");
+    for command in ["deploy . -d", "stop shop -d"] {
+        shop.expect(command, &["/shop/web is being changed by deployment", "exit 1"]).await;
+    }
+}
+
+#[tokio::test]
+async fn refusal_suggests_starting_a_stopped_project() {
+    let mut shop = migrating_shop("").await;
+    shop.change("stop shop --force", &[]).await;
+    let text = shop.expect("start shop/web -d", &[REFUSAL, "'platformd start /shop'", "exit 1"]).await;
+    assert!(!text.contains("JSON"), "{text}");
+    shop.change("start shop", &[]).await;
+    shop.expect("wait shop", &["/shop/web: 1 of 1 instances ready", "exit 0"]).await;
 }

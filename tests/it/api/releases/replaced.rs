@@ -34,7 +34,7 @@ async fn forced_release_is_not_judged_by_the_upgrade_that_it_replaces() {
 async fn stopping_a_migration_does_not_end_the_wait_for_it() {
     let mut shop = shop_before_migration().await;
     shop.change("stop shop/migrate --force", &[]).await;
-    let refusal = [REFUSAL, r#"in JSON with "instances": 1"#, "exit 1"];
+    let refusal = [REFUSAL, "deploy both again", "exit 1"];
     shop.expect("update shop/web -e X=1 -d", &refusal).await;
     let compose = std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap();
     shop.write("compose.yaml", &compose.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
@@ -219,6 +219,25 @@ async fn warns_of_a_migration_whose_database_stays_stopped() {
     assert!(!text.contains(WARNING), "a Compose file starts the database: {text}");
     shop.write("compose.yaml", &COMPOSE.replace("  db:\n", "  db:\n    scale: 0\n"));
     shop.expect("deploy . --dry-run", &[WARNING, "exit 0"]).await;
+}
+
+#[tokio::test]
+async fn advises_users_of_json_about_stopped_apps() {
+    let define = |shop: &Shop, tag: u32| {
+        let migrate = json!({"id": "migrate", "cmd": format!("migrate {tag}"), "completion": "required", "dependencies": ["/data"]});
+        let web = json!({"id": "web", "cmd": format!("web {tag}"), "dependencies": ["migrate"]});
+        let apps = json!([{"id": "/data/db", "cmd": "db"}, {"id": "/shop", "apps": [migrate, web]}]);
+        shop.write("shop.json", &apps.to_string());
+    };
+    let mut shop = Shop::at(Level::LATEST);
+    define(&shop, 1);
+    shop.change("deploy shop.json", &[]).await;
+    shop.change("stop data/db", &[]).await;
+    define(&shop, 2);
+    shop.expect("deploy shop.json -d", &["runs while /data/db, which it needs, stays stopped", "exit 0"])
+        .await;
+    shop.change("stop shop/migrate --force", &[]).await;
+    shop.expect("deploy shop.json -d", &[REFUSAL, r#"in JSON with "instances": 1"#, "exit 2"]).await;
 }
 
 #[tokio::test]
