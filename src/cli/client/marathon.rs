@@ -138,6 +138,10 @@ impl App {
         self.last_task_failure.as_ref().filter(|it| it.version >= self.version_info.last_config_change_at)
     }
 
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.instances == 0 && !self.placement.every_agent
+    }
+
     pub(crate) fn running_deployment(&self) -> Option<&str> {
         self.deployments.first().map(|it| it.id.as_str())
     }

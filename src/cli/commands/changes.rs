@@ -16,9 +16,9 @@ use crate::client::marathon::{App, OneApp, Tasks};
 use crate::follow::accepted::accepted;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
-use crate::output::print;
 use crate::output::screen::confirm;
 use crate::output::table::{count_of, join};
+use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code};
 use platformd_core::domain::AppId;
 
@@ -124,6 +124,9 @@ pub(crate) async fn restart(
     let targets = find_each(master, names).await?;
     app_data::announce_restart(master, targets.all_apps().iter().map(|(id, _)| id.as_str()).collect()).await;
     let Targets { apps, groups } = targets;
+    for (id, _) in apps.iter().filter(|(_, app)| app.is_stopped()) {
+        print_note(&format!("{id} is stopped; 'platformd start {id}' starts it"));
+    }
     let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Definition, force).await?;
     for group in &groups {

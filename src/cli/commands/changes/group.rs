@@ -54,10 +54,7 @@ pub(super) fn describe(group: &Group) -> String {
 
 /// The members that have instances and have not finished.
 fn active(group: &Group) -> impl Iterator<Item = &(AppId, AppWithSummary)> {
-    group
-        .members
-        .iter()
-        .filter(|(_, it)| (it.app.instances > 0 || it.app.placement.every_agent) && !it.has_finished())
+    group.members.iter().filter(|(_, it)| !it.app.is_stopped() && !it.has_finished())
 }
 
 pub(super) async fn stop(
@@ -84,14 +81,13 @@ pub(super) async fn start(
     group: &Group,
     force: bool,
 ) -> Result<Vec<Change>, ExitError> {
-    let is_stopped = |it: &AppWithSummary| it.app.instances == 0 && !it.app.placement.every_agent;
-    if !group.apps().any(is_stopped) {
+    if !group.apps().any(|it| it.app.is_stopped()) {
         print(&format!("{} is not stopped\n", group.id))?;
     } else if releases::are_supported(master).await? {
         return change_project(master, group, Method::POST, &format!("/start?force={force}")).await;
     }
     let mut scalings = Vec::new();
-    for (id, _) in group.members.iter().filter(|(_, it)| is_stopped(it)) {
+    for (id, _) in group.members.iter().filter(|(_, it)| it.app.is_stopped()) {
         let Some(earlier) = version_before_stop(master, id).await? else {
             print(&format!("{id} had no instances, and stays stopped; 'platformd start {id}' starts one\n"))?;
             continue;

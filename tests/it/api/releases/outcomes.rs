@@ -133,3 +133,10 @@ async fn refusal_suggests_starting_a_stopped_project() {
     shop.change("start shop", &[]).await;
     shop.expect("wait shop", &["/shop/web: 1 of 1 instances ready", "exit 0"]).await;
 }
+
+#[tokio::test]
+async fn restart_says_that_a_stopped_app_does_not_run() {
+    let mut shop = Shop::released().await;
+    shop.change("stop shop/migrate", &[]).await;
+    shop.change("restart shop/migrate", &["is stopped; 'platformd start /shop/migrate' starts it"]).await;
+}
