@@ -166,7 +166,7 @@ pub struct VersionOutcome {
     pub version: String,
     /// Whether its deployment is known to have failed or to have been cancelled, or it was replaced before its migration succeeded.
     pub is_unsuccessful: bool,
-    /// Whether it was the last good version when another one replaced it. Its deployment may have failed all the same.
+    /// Whether it is the last good version, or was when another one replaced it. Its deployment may have failed all the same.
     #[serde(default)]
     pub has_worked: bool,
     /// Whether its instances get other values of secrets than those of the current version.

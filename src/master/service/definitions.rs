@@ -15,7 +15,9 @@ pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome
     let secrets = state.current(app).map(|current| &current.spec.secret_revisions);
     let outcomes = state.app_versions(app).map(|(version, content)| {
         let replaced = state.replaced_version(app, version);
-        let has_worked = replaced == Some(&ReplacedVersion::Worked);
+        let is_current_and_good =
+            state.apps.get(app).is_some_and(|row| row.version == version && row.last_good == Some(version));
+        let has_worked = replaced == Some(&ReplacedVersion::Worked) || is_current_and_good;
         VersionOutcome {
             has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
             version: version.to_string(),

@@ -140,3 +140,13 @@ async fn restart_says_that_a_stopped_app_does_not_run() {
     shop.change("stop shop/migrate", &[]).await;
     shop.change("restart shop/migrate", &["is stopped; 'platformd start /shop/migrate' starts it"]).await;
 }
+
+#[tokio::test]
+async fn status_does_not_call_the_running_version_of_a_kept_database_failed() {
+    let mut shop = shop_before_migration().await;
+    shop.settle(Some("migrate"));
+    for (service, is_marked) in [("db", false), ("migrate", true)] {
+        let text = shop.expect(&format!("status shop/{service}"), &["exit 0"]).await;
+        assert_eq!(text.contains("(failed or cancelled)"), is_marked, "{text}");
+    }
+}
