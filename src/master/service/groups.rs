@@ -144,6 +144,7 @@ impl Edits {
         }
         definitions.groups.iter().for_each(|group| editor.put(group));
         let mut edits = Self::of_apps(state, definitions.apps.clone());
+        edits.notes.extend(super::stopped_apps::start_held_back(state, &mut edits.apps));
         edits.apps.extend(editor.apps);
         edits.groups.extend(editor.groups);
         Self {

@@ -41,6 +41,7 @@ mod secrets;
 mod service_ports;
 mod settings;
 pub mod status;
+mod stopped_apps;
 mod stopped_migrations;
 mod stored_images;
 mod tasks;

@@ -150,3 +150,46 @@ async fn status_does_not_call_the_running_version_of_a_kept_database_failed() {
         assert_eq!(text.contains("(failed or cancelled)"), is_marked, "{text}");
     }
 }
+
+fn define_in_json(shop: &Shop, tag: u32) {
+    let migration = |id: &str, needed: &str| {
+        json!({"id": id, "cmd": format!("{id} {tag}"), "container": {"docker": {"image": id}}, "completion": "required",
+            "upgradeStrategy": {"maxAttempts": 1}, "dependencies": [needed]})
+    };
+    let web = json!({"id": "web", "cmd": "web", "dependencies": ["seed"]});
+    let apps =
+        json!([{"id": "db", "cmd": "db"}, migration("migrate", "db"), migration("seed", "migrate"), web]);
+    shop.write("shop.json", &json!({"id": "/shop", "apps": apps}).to_string());
+}
+
+#[tokio::test]
+async fn json_without_instances_starts_what_a_failed_first_migration_has_held_back() {
+    for (failing, failures) in [("migrate", 1), ("migrate", 2), ("seed", 1)] {
+        let mut shop = Shop::at(Level::LATEST);
+        for tag in 0..failures {
+            define_in_json(&shop, tag);
+            shop.expect("deploy shop.json -d", &["exit 0"]).await;
+            assert_eq!(shop.run_with(&[(failing, 1)]), [1]);
+            assert_eq!((shop.spec("web").instances, shop.live("web").len()), (0, 0));
+        }
+        define_in_json(&shop, failures);
+        shop.change("deploy shop.json", &[]).await;
+        assert!(shop.cluster.state.has_app_finished(&id("seed")), "{failing} {failures}");
+        assert_eq!(shop.started("web").len(), 1, "{failing} {failures}");
+    }
+}
+
+#[tokio::test]
+async fn json_without_instances_says_that_it_leaves_stopped_what_a_user_has_stopped() {
+    for (has_run, stopped) in [(true, "shop/web"), (true, "shop"), (false, "shop")] {
+        let mut shop = Shop::at(Level::LATEST);
+        define_in_json(&shop, 1);
+        shop.expect("deploy shop.json -d", &["exit 0"]).await;
+        if has_run {
+            shop.settle(None);
+        }
+        shop.change(&format!("stop {stopped} --force"), &[]).await;
+        shop.change("deploy shop.json", &["/shop/web stays stopped", "'platformd start /shop/web'"]).await;
+        assert!(shop.live("web").is_empty(), "{stopped}");
+    }
+}
