@@ -24,14 +24,21 @@ pub(crate) async fn wait(master: &MasterClient, name: &str, mut timeout: Duratio
     let changes = match groups::resolve(master, name).await? {
         Named::App(id) => {
             timeout = wait_for_pending_keys(master, &id, timeout, timeout).await?;
-            let app = apps::find(master, &id).await?;
-            vec![latest_change(id, app, read_deployments(master).await?.iter())]
+            let app = apps::find(master, &id).await;
+            let deployments = read_deployments(master).await?;
+            let deleted = deletions(&id, &deployments, &[]);
+            if deleted.is_empty() || apps::exists(master, &id).await? {
+                vec![latest_change(id, app?, deployments.iter())]
+            } else {
+                deleted
+            }
         }
         Named::Group(group) => {
             let limit = timeout;
             for (id, _) in &group.members {
                 timeout = wait_for_pending_keys(master, id, timeout, limit).await?;
             }
+            group.note_stopped(|_| true);
             changes_of_group(master, &group).await?
         }
     };
@@ -87,6 +94,21 @@ fn latest_change<'a>(id: AppId, app: App, deployments: impl Iterator<Item = &'a 
     Change::new(id, followed.unwrap_or_default().to_owned(), app.version, ChangeKind::Definition)
 }
 
+/// The apps at or below `name` that no longer exist, and whose instances a deployment is still stopping.
+fn deletions(name: &AppId, deployments: &[Deployment], existing: &[&str]) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for deployment in deployments.iter().filter(|it| it.status == DeploymentStatus::Running) {
+        let deleted = deployment.plan.iter().flat_map(|plan| &plan.changes).filter(|it| it.to.is_none());
+        let current = deployment.apps.iter().map(|it| it.app.as_str());
+        let mut ids: BTreeSet<&str> = deleted.map(|it| it.app.as_str()).chain(current).collect();
+        ids.retain(|id| (*id == name.as_str() || apps::is_in_group(id, name)) && !existing.contains(id));
+        let change =
+            |id| Change::new(id, deployment.id.clone(), deployment.version.clone(), ChangeKind::Deletion);
+        changes.extend(ids.into_iter().filter_map(|id| AppId::parse(id).ok()).map(change));
+    }
+    changes
+}
+
 /// Failures before the latest release do not count, since that may have made up for them without changing the same apps.
 async fn changes_of_group(master: &MasterClient, group: &Group) -> Result<Vec<Change>, ExitError> {
     let mut latest: Vec<ReleaseInfo> = Vec::new();
@@ -99,7 +121,8 @@ async fn changes_of_group(master: &MasterClient, group: &Group) -> Result<Vec<Ch
         return Err(apps::not_found(master, &group.id).await);
     };
     let deployments = read_deployments(master).await?;
-    let mut changes = Vec::new();
+    let existing: Vec<&str> = members.iter().map(|(id, _)| id.as_str()).collect();
+    let mut changes = deletions(&group.id, &deployments, &existing);
     for (id, member) in members {
         let names = |it: &&ReleaseInfo| it.versions.contains_key(&id) || it.changed.contains(&id);
         let release = latest.iter().filter(names).max_by_key(|it| &it.at);

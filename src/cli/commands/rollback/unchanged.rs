@@ -22,11 +22,13 @@ pub(super) async fn wait_until_up(
 ) -> Result<(), ExitError> {
     let info = releases::read_project(master, project).await?;
     let release = info.releases.iter().find(|release| release.number == target);
-    let members = Group::find(master, project.clone()).await?.into_iter().flat_map(|group| group.members);
+    let is_released = |id: &AppId| release.is_some_and(|release| release.versions.contains_key(id));
+    let Some(group) = Group::find(master, project.clone()).await? else { return Ok(()) };
+    group.note_stopped(is_released);
     let mut changes = Vec::new();
-    for (id, member) in members {
+    for (id, member) in group.members {
         let is_writer = info.apps.iter().any(|app| app.id == id && app.is_writer);
-        if release.is_some_and(|release| release.versions.contains_key(&id)) && is_down(&member, is_writer) {
+        if is_released(&id) && is_down(&member, is_writer) {
             let deployment = member.app.running_deployment().unwrap_or_default().to_owned();
             // Unlike a definition, this accepts instances of any version.
             changes.push(Change::new(id, deployment, member.app.version, ChangeKind::Scale));

@@ -151,6 +151,37 @@ async fn status_does_not_call_the_running_version_of_a_kept_database_failed() {
     }
 }
 
+#[tokio::test]
+async fn wait_follows_a_service_that_is_deleted_but_still_stops() {
+    for (change, name) in
+        [("deploy . --prune", "shop"), ("deploy . --prune", "shop/worker"), ("delete shop", "shop")]
+    {
+        let mut shop = Shop::at(Level::LATEST);
+        shop.add_services(WORKER);
+        shop.release(1, "").await;
+        shop.add_services("");
+        shop.edit(1, "");
+        shop.expect(&format!("{change} -d"), &["exit 0"]).await;
+        (0..3).for_each(|_| shop.step());
+        assert!(shop.cluster.state.current(&id("worker")).is_none() && !shop.live("worker").is_empty());
+        shop.expect(&format!("wait {name} --timeout 1s"), &["not done after 1 s", "exit 6"]).await;
+        let text = shop.follow(&format!("wait {name}"), |shop| shop.settle(None)).await;
+        assert!(text.contains("/shop/worker: deleted") && text.ends_with("exit 0"), "{text}");
+        shop.expect("wait shop/worker", &["not found", "exit 1"]).await;
+    }
+}
+
+#[tokio::test]
+async fn wait_and_rollback_name_a_stopped_database() {
+    const NOTE: &str = "/shop/db is stopped; 'platformd start /shop/db' starts it";
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    shop.change("stop shop/db", &[]).await;
+    shop.expect("wait shop", &[NOTE, "exit 0"]).await;
+    let text = shop.follow("rollback shop", |shop| shop.settle(None)).await;
+    assert!(text.contains(NOTE) && text.ends_with("exit 0"), "{text}");
+}
+
 fn define_in_json(shop: &Shop, tag: u32) {
     let migration = |id: &str, needed: &str| {
         json!({"id": id, "cmd": format!("{id} {tag}"), "container": {"docker": {"image": id}}, "completion": "required",
