@@ -61,7 +61,7 @@ impl ProjectNetworks {
     async fn find_problem(&self) -> Option<String> {
         if !self.resolver.is_enabled() {
             return Some(
-                "its proxy is not the name server of containers; remove --dns and --dns-for-tasks".into(),
+                "its proxy is not the name server of containers; remove '--dns off' or an agent's --dns-for-tasks".into(),
             );
         }
         if let Err(error) = self.firewall.check_project_rules().await {

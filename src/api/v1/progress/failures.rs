@@ -55,8 +55,8 @@ pub(super) fn service_down(state: &ClusterState, app: &AppId, now: Timestamp) ->
         message.push_str(". If a later version has converted its data, deploy one that can read it");
     } else if current.spec.is_exclusive_writer() {
         message.push_str(
-            ". If it is no database, and two versions may share its data, 'x-platformd: {overlap: true}' in a Compose \
-             file keeps the old one serving",
+            ", but fails if the new version has converted its data. If it is no database, and two versions may share its data, \
+             'x-platformd: {overlap: true}' in a Compose file keeps the old one serving",
         );
     }
     Some(Note::new(NoteCode::ServiceDown, message))

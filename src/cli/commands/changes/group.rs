@@ -113,8 +113,12 @@ pub(super) async fn restart(
     force: bool,
 ) -> Result<Vec<Change>, ExitError> {
     for (id, app) in group.members.iter().filter(|(_, it)| it.has_finished()) {
-        let result = if app.summary.status == AppStatus::Failed { "failed" } else { "finished" };
-        print(&format!("{id} has {result}, and does not run again; 'platformd restart {id}' runs it\n"))?;
+        // After a rollback, a restart would run the version before the one that has failed.
+        print(&if app.summary.status == AppStatus::Failed {
+            format!("{id} has failed, and does not run again; 'platformd explain {id}' says what to do\n")
+        } else {
+            format!("{id} has finished, and does not run again; 'platformd restart {id}' runs it\n")
+        })?;
     }
     let apps: Vec<AppId> = active(group).map(|(id, _)| id.clone()).collect();
     if apps.is_empty() && !group.apps().all(AppWithSummary::has_finished) {

@@ -224,3 +224,16 @@ async fn json_without_instances_says_that_it_leaves_stopped_what_a_user_has_stop
         assert!(shop.live("web").is_empty(), "{stopped}");
     }
 }
+
+#[tokio::test]
+async fn advice_does_not_lead_to_an_earlier_version_that_the_data_may_not_fit() {
+    let mut shop = shop_before_migration().await;
+    shop.settle(Some("migrate"));
+    let text = shop.expect("restart shop -d", &["'platformd explain /shop/migrate'", "exit 0"]).await;
+    assert!(!text.contains("restart /shop/migrate"), "{text}");
+
+    let (mut shop, db) = shop_with_new_database_and("web:1").await;
+    shop.cluster.report_state(&db, TaskState::Failed);
+    shop.expect("wait shop --timeout 1s", &["goes back now, but fails if the new version has converted"])
+        .await;
+}
