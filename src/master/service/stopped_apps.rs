@@ -7,7 +7,7 @@ use platformd_core::state::{ClusterState, ReplacedVersion};
 
 /// Starts the new apps that were scaled to 0 for lack of their migration. Returns a warning for each other app that stays stopped.
 pub(super) fn start_held_back(state: &ClusterState, edits: &mut [(AppId, Edit)]) -> Vec<(AppId, String)> {
-    let mut warnings = Vec::new();
+    let mut stopped: Vec<AppId> = Vec::new();
     for (app, edit) in edits.iter_mut().filter(|_| state.level() >= Level::V0_4) {
         let Edit::Redefine { spec, images_of: None } = edit else { continue };
         let Some(earlier) = spec_before_stop(state, app).filter(|_| !spec.is_on_every_agent()) else {
@@ -16,21 +16,30 @@ pub(super) fn start_held_back(state: &ClusterState, edits: &mut [(AppId, Edit)])
         if is_held_back(state, app) {
             *edit = Edit::Put(Box::new(RunSpec { instances: earlier.instances, ..(**spec).clone() }));
         } else {
-            let text = format!(
-                r#"{app} stays stopped, since its definition has no "instances"; 'platformd start {app}' starts it"#
-            );
-            warnings.push((app.clone(), text));
+            stopped.push(app.clone());
         }
     }
-    warnings
+    let projects: Vec<Option<AppId>> = stopped.iter().map(AppId::project).collect();
+    let warn = |(app, project): (&AppId, &Option<AppId>)| {
+        // Started alone, it could lack its database or its migration.
+        let name = project.as_ref().filter(|_| projects.iter().filter(|it| *it == project).nth(1).is_some());
+        let name = name.unwrap_or(app);
+        let text = format!(
+            r#"{app} stays stopped, since its definition has no "instances"; 'platformd start {name}' starts it"#
+        );
+        (app.clone(), text)
+    };
+    stopped.iter().zip(&projects).map(warn).collect()
 }
 
-/// Whether a stopped app has never run, and has waited for a migration. If that is stopped, too, a user has stopped both.
+/// Whether a stopped app has never run, since its migration has failed. If that is stopped, too, a user has stopped both.
 fn is_held_back(state: &ClusterState, app: &AppId) -> bool {
-    let started = state.app_versions(app).filter(|(_, it)| !is_stopped(&it.spec));
-    let outcomes: Vec<Option<&ReplacedVersion>> =
-        started.map(|(version, _)| state.replaced_version(app, version)).collect();
-    let Some(Some(ReplacedVersion::Unmigrated(migrations))) = outcomes.last() else { return false };
-    !outcomes.contains(&Some(&ReplacedVersion::Worked))
-        && migrations.keys().filter_map(|id| state.current(id)).any(|it| !is_stopped(&it.spec))
+    let started =
+        || state.app_versions(app).filter(|(_, it)| !is_stopped(&it.spec)).map(|(version, _)| version);
+    let has_worked = |version| state.replaced_version(app, version) == Some(&ReplacedVersion::Worked);
+    let Some(latest) = started().last().filter(|_| !started().any(has_worked)) else { return false };
+    state.lacked_migrations(app, latest).keys().any(|migration| {
+        !state.is_migration_under_way(migration)
+            && state.current(migration).is_some_and(|it| !is_stopped(&it.spec))
+    })
 }

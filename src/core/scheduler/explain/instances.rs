@@ -142,7 +142,8 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
 fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
     state.has_hidden_failed_run(app).then(|| {
         if !state.is_finished_before_failed_run(app) {
-            return "Its last run failed or was aborted. Check the data that it may have changed.".to_owned();
+            return "Its last run failed or was aborted. Check the data that it may have changed. Then deploy it \
+                    again, or start its project if that is stopped.".to_owned();
         }
         format!(
             "This version has finished, but a later run failed or was aborted; 'platformd logs {app}' shows its output. Check the \

@@ -212,15 +212,23 @@ async fn json_without_instances_starts_what_a_failed_first_migration_has_held_ba
 
 #[tokio::test]
 async fn json_without_instances_says_that_it_leaves_stopped_what_a_user_has_stopped() {
-    for (has_run, stopped) in [(true, "shop/web"), (true, "shop"), (false, "shop")] {
+    for (has_run, stopped) in [(true, "shop/web"), (true, "shop"), (false, "shop"), (false, "shop/web")] {
         let mut shop = Shop::at(Level::LATEST);
         define_in_json(&shop, 1);
         shop.expect("deploy shop.json -d", &["exit 0"]).await;
         if has_run {
             shop.settle(None);
         }
+        while !has_run && shop.live("seed").is_empty() {
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        }
         shop.change(&format!("stop {stopped} --force"), &[]).await;
-        shop.change("deploy shop.json", &["/shop/web stays stopped", "'platformd start /shop/web'"]).await;
+        shop.change(
+            "deploy shop.json",
+            &["/shop/web stays stopped", &format!("'platformd start /{stopped}'")],
+        )
+        .await;
         assert!(shop.live("web").is_empty(), "{stopped}");
     }
 }
