@@ -11,6 +11,14 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for change in &start.changes {
         let app = &change.app;
         let Some(version) = state.apps.get(app).map(|row| row.version) else { continue };
+        let unproven = failed_since_stopped_deploy(state, app);
+        if !unproven.is_empty() {
+            for version in unproven {
+                let replaced = ReplacedVersion::Unmigrated(state.lacked_migrations(app, version));
+                state.replaced_versions.insert((app.clone(), version), replaced);
+            }
+            continue;
+        }
         if state.is_last_good(app) {
             // It has done without the version of the migration that it first waited for, as after a repair of that alone.
             let config = state.current(app).map(|current| current.last_config_change);
@@ -25,6 +33,31 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
         };
         state.replaced_versions.insert((app.clone(), version), replaced);
     }
+}
+
+/// The versions of a migration's current definition, if that was deployed without instances and has only failed since. Such a
+/// deployment succeeds and makes it the last good one, since it may be meant to turn the migration off.
+fn failed_since_stopped_deploy(state: &ClusterState, app: &AppId) -> Vec<SpecVersion> {
+    let has_failed =
+        state.is_last_good(app) && state.has_failed_last_run(app) && !state.has_app_finished(app);
+    let Some(current) = state.current(app).filter(|it| it.is_migration() && has_failed) else {
+        return Vec::new();
+    };
+    let config = current.last_config_change;
+    let was_stopped = state.versions.get(&(app.clone(), config)).is_some_and(|it| it.spec.instances == 0);
+    let has_succeeded = state.app_versions(app).any(|(version, it)| {
+        it.spec.instances > 0
+            && current.spec.diff(&it.spec) != SpecChange::Replace
+            && state.replaced_version(app, version) == Some(&ReplacedVersion::Worked)
+    });
+    if !was_stopped || has_succeeded {
+        return Vec::new();
+    }
+    state
+        .app_versions(app)
+        .filter(|(_, it)| it.last_config_change == config)
+        .map(|(version, _)| version)
+        .collect()
 }
 
 /// A migration's successful run counts for all its versions with the same definition.

@@ -245,3 +245,29 @@ async fn advice_does_not_lead_to_an_earlier_version_that_the_data_may_not_fit() 
     shop.expect("wait shop --timeout 1s", &["goes back now, but fails if the new version has converted"])
         .await;
 }
+
+#[tokio::test]
+async fn rollback_restores_a_migration_that_was_deployed_stopped_unless_it_has_only_failed() {
+    for (exits, restored) in
+        [(&[1][..], "migrate 3"), (&[1, 1], "migrate 3"), (&[1, 0], "migrate 2"), (&[0, 1], "migrate 2")]
+    {
+        let mut shop = Shop::at(Level::LATEST);
+        // Stopping a project leaves a finished migration as it is.
+        define_in_json(&shop, 1);
+        shop.expect("deploy shop.json -d", &["exit 0"]).await;
+        shop.run_with(&[("migrate", 1)]);
+        shop.change("stop shop", &[]).await;
+        define_in_json(&shop, 2);
+        shop.change("deploy shop.json", &["/shop/migrate stays stopped"]).await;
+        for exit in exits {
+            shop.change("stop shop/migrate", &[]).await;
+            shop.change("stop shop", &[]).await;
+            shop.expect("start shop -d", &["exit 0"]).await;
+            assert_eq!(shop.run_with(&[("migrate", *exit), ("seed", 0)])[0], 1, "{exits:?}");
+        }
+        define_in_json(&shop, 3);
+        shop.change("deploy shop.json", &[]).await;
+        let text = shop.expect("rollback shop -d", &[]).await;
+        assert_eq!(shop.spec("migrate").cmd.as_deref(), Some(restored), "{exits:?}: {text}");
+    }
+}
