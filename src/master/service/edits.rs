@@ -271,6 +271,11 @@ pub(super) fn plan(
             &planned.changes,
         ));
     }
+    planned.warnings.extend(super::stopped_migrations::interrupted_dependencies(
+        access,
+        state,
+        &planned.changes,
+    ));
     planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
     planned.warnings.extend(super::rollbacks::older_writers(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);

@@ -1,4 +1,6 @@
-//! Checks new definitions whose migration is stopped, and so would not run before them, or lacks a stopped service.
+//! Checks new definitions whose migration is stopped, and so would not run before them, and migrations that lack a service.
+
+use std::collections::BTreeSet;
 
 use super::cancelled_upgrades::refusal;
 use super::project_info::is_stopped;
@@ -79,4 +81,43 @@ pub(super) fn stopped_dependencies(
         ))
     };
     runs.filter(|it| it.is_migration() && it.spec.instances > 0).filter_map(warn).collect()
+}
+
+/// A warning for each service with data that is stopped, deleted or replaced while a migration that needs it goes on.
+pub(super) fn interrupted_dependencies(
+    access: &Access,
+    state: &ClusterState,
+    changes: &[AppChange],
+) -> Vec<(AppId, String)> {
+    let ends_instances = |change: &&AppChange| {
+        change.content.as_deref().is_none_or(|it| is_stopped(&it.spec)) || replaces_instances(state, change)
+    };
+    let ended: BTreeSet<&AppId> = changes.iter().filter(ends_instances).map(|change| &change.app).collect();
+    let is_database = |app: &AppId| {
+        ended.contains(app)
+            && state.current(app).is_some_and(AppVersion::is_service_with_data)
+            && state.app_instances(app).any(|row| row.is_live())
+    };
+    // Most requests end here, without a scan of all apps.
+    if !ended.iter().any(|app| is_database(app)) {
+        return Vec::new();
+    }
+    let goes_on = |app: &&AppId| {
+        !ended.contains(app)
+            && state.has_running_migration(app)
+            && authorization::app(access, state, app).is_ok()
+    };
+    let migrations = state.apps.values().map(|row| &row.id).filter(goes_on);
+    let mut warnings = Vec::new();
+    for migration in migrations.filter_map(|id| state.current(id)) {
+        let id = &migration.app;
+        let needed: BTreeSet<&AppId> =
+            state.direct_dependencies(id, &migration.spec).map(|(_, app)| app).collect();
+        for app in needed.into_iter().filter(|app| is_database(app)) {
+            let text =
+                format!("{app} goes down while the migration {id} is running, which may then fail halfway");
+            warnings.push((app.clone(), text));
+        }
+    }
+    warnings
 }

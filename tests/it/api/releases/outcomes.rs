@@ -271,3 +271,24 @@ async fn rollback_restores_a_migration_that_was_deployed_stopped_unless_it_has_o
         assert_eq!(shop.spec("migrate").cmd.as_deref(), Some(restored), "{exits:?}: {text}");
     }
 }
+
+#[tokio::test]
+async fn warns_before_a_database_stops_under_its_running_migration() {
+    const WARNING: &str = "/shop/db goes down while the migration /shop/migrate is running";
+    for (line, warns) in [
+        ("stop shop/db --force", true),
+        ("restart shop/db --force", true),
+        ("update shop/db --image db:2 --force", true),
+        ("delete shop/db", true),
+        ("stop shop/web --force", false),
+        ("stop shop --force", false),
+    ] {
+        let mut shop = migrating_shop("").await;
+        let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+        assert_eq!(text.contains(WARNING), warns, "{line}: {text}");
+
+        let mut shop = Shop::released().await;
+        let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+        assert!(!text.contains(WARNING), "{line}: {text}");
+    }
+}
