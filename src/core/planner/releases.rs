@@ -76,6 +76,9 @@ pub fn obstacle(state: &ClusterState, release: &Release) -> Option<String> {
         // A rollback would take its migration for done.
         return Some("it has not succeeded".to_owned());
     }
+    if let Some(migration) = unfinished_migration(state, release) {
+        return Some(format!("its migration {migration} has not succeeded"));
+    }
     for (app, version) in &release.apps {
         let Some(stored) = state.versions.get(&(app.clone(), *version)) else {
             return Some(format!("its version of {app} is no longer stored"));
@@ -88,6 +91,11 @@ pub fn obstacle(state: &ClusterState, release: &Release) -> Option<String> {
     None
 }
 
+/// A release of stopped apps succeeds without running the migrations that it changes.
+fn unfinished_migration<'a>(state: &ClusterState, release: &'a Release) -> Option<&'a AppId> {
+    release.changed.iter().find(|app| release.apps.get(*app).is_some_and(|it| state.would_skip_run(app, *it)))
+}
+
 /// Whether a later rollback went back to before `release`.
 pub fn is_undone(releases: &[&Release], release: &Release) -> bool {
     let mut later = releases.iter().filter(|other| other.number > release.number);
@@ -96,11 +104,13 @@ pub fn is_undone(releases: &[&Release], release: &Release) -> bool {
 }
 
 /// The last release that worked before the latest one. Repeated rollbacks go further back.
-fn default_target<'a>(releases: &[&'a Release]) -> Option<&'a Release> {
+fn default_target<'a>(state: &ClusterState, releases: &[&'a Release]) -> Option<&'a Release> {
     let find = |number: u32| releases.iter().copied().find(|release| release.number == number);
     let latest = *releases.last()?;
-    let mut candidates =
-        releases.iter().copied().filter(|release| release.outcome == ReleaseOutcome::Succeeded);
+    let has_worked = |release: &&Release| {
+        release.outcome == ReleaseOutcome::Succeeded && unfinished_migration(state, release).is_none()
+    };
+    let mut candidates = releases.iter().copied().filter(has_worked);
     if latest.outcome != ReleaseOutcome::Succeeded {
         return latest.restores.map_or_else(|| candidates.next_back(), find);
     }
@@ -144,7 +154,8 @@ pub fn plan_rollback<'a>(
     let target = match request.to {
         Some(number) => (releases.iter().copied().find(|release| release.number == number))
             .ok_or_else(|| RollbackError::UnknownRelease(project.clone(), number))?,
-        None => default_target(&releases).ok_or_else(|| RollbackError::NoEarlierRelease(project.clone()))?,
+        None => default_target(state, &releases)
+            .ok_or_else(|| RollbackError::NoEarlierRelease(project.clone()))?,
     };
     if let Some(why) = obstacle(state, target) {
         return Err(RollbackError::Obstacle(target.number, why));
@@ -207,7 +218,9 @@ impl Rollback<'_> {
         // A migration goes back without running. Another command that has ended would run again.
         let would_repeat = !old.spec.is_migration() && state.has_app_finished(app);
         if is_named || !(is_writer || would_repeat) {
-            if spec.is_migration() && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
+            if spec.is_migration()
+                && !state.would_skip_migration(app, version)
+                && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
             {
                 let effect = if state.apps.get(app).is_some_and(|row| row.has_unmigrated_data) {
                     "and runs, since it has not succeeded on the restored data"

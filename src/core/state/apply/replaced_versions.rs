@@ -11,7 +11,7 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for change in &start.changes {
         let app = &change.app;
         let Some(version) = state.apps.get(app).map(|row| row.version) else { continue };
-        let unproven = failed_since_stopped_deploy(state, app);
+        let unproven = unproven_since_stopped_deploy(state, app);
         if !unproven.is_empty() {
             for version in unproven {
                 let replaced = ReplacedVersion::Unmigrated(state.lacked_migrations(app, version));
@@ -35,12 +35,12 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     }
 }
 
-/// The versions of a migration's current definition, if that was deployed without instances and has only failed since. Such a
-/// deployment succeeds and makes it the last good one, since it may be meant to turn the migration off.
-fn failed_since_stopped_deploy(state: &ClusterState, app: &AppId) -> Vec<SpecVersion> {
-    let has_failed =
-        state.is_last_good(app) && state.has_failed_last_run(app) && !state.has_app_finished(app);
-    let Some(current) = state.current(app).filter(|it| it.is_migration() && has_failed) else {
+/// The versions of a migration's current definition, if that was deployed without instances and was started without
+/// success. Such a deployment succeeds and makes it the last good one, since it may be meant to turn the migration off.
+fn unproven_since_stopped_deploy(state: &ClusterState, app: &AppId) -> Vec<SpecVersion> {
+    let was_started = |it: &AppVersion| it.spec.instances > 0 || state.has_failed_last_run(app);
+    let current = state.current(app).filter(|it| it.is_migration() && was_started(it));
+    let Some(current) = current.filter(|_| state.is_last_good(app) && !state.has_app_finished(app)) else {
         return Vec::new();
     };
     let config = current.last_config_change;

@@ -292,3 +292,34 @@ async fn warns_before_a_database_stops_under_its_running_migration() {
         assert!(!text.contains(WARNING), "{line}: {text}");
     }
 }
+
+#[tokio::test]
+async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_succeeded() {
+    for end in ["fails", "is replaced", "is stopped"] {
+        let mut shop = Shop::at(Level::LATEST);
+        let deploy = async |shop: &mut Shop, tag: u32, flags: &str| {
+            define_in_json(shop, tag);
+            shop.change(&format!("deploy shop.json{flags}"), &[]).await;
+        };
+        deploy(&mut shop, 1, "").await;
+        shop.change("stop shop", &[]).await;
+        shop.change("stop shop/migrate", &[]).await;
+        deploy(&mut shop, 2, "").await;
+        shop.expect("start shop -d", &["exit 0"]).await;
+        if end == "fails" {
+            assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+        }
+        while end != "fails" && shop.live("migrate").is_empty() {
+            shop.cluster.apply_agent_updates();
+            shop.step();
+        }
+        if end == "is stopped" {
+            shop.change("stop shop --force", &[]).await;
+        }
+        deploy(&mut shop, 3, " --force").await;
+        shop.expect("rollback shop --to 2", &["its migration /shop/migrate has not succeeded", "exit 1"])
+            .await;
+        shop.change("rollback shop", &["restores release 1"]).await;
+        assert_eq!(shop.spec("migrate").cmd.as_deref(), Some("migrate 1"), "{end}");
+    }
+}
