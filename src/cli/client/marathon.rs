@@ -57,6 +57,16 @@ pub(crate) struct App {
     pub(crate) tasks: Vec<Task>,
     pub(crate) deployments: Vec<Reference>,
     last_task_failure: Option<TaskFailure>,
+    pub(crate) completion: Option<Completion>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Completion {
+    /// It is a migration.
+    Required,
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

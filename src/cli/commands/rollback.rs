@@ -122,6 +122,7 @@ async fn roll_back_project(
         return Ok(());
     }
     let (started, target) = (Instant::now(), planned.restores.unwrap_or_default());
+    let released = unchanged::apps_of(master, id, target).await?;
     if planned.changes.is_empty() {
         print(&format!("{id}: nothing to change for release {target}; --to RELEASE chooses another one\n"))?;
     } else {
@@ -134,7 +135,8 @@ async fn roll_back_project(
     if flags.follow.detach {
         return Ok(());
     }
-    unchanged::wait_until_up(master, id, target, flags.follow.timeout.saturating_sub(started.elapsed())).await
+    unchanged::wait_until_up(master, id, &released, flags.follow.timeout.saturating_sub(started.elapsed()))
+        .await
 }
 
 /// A rollback succeeds even if a migration fails that it has waited for, so that failure is only a warning.

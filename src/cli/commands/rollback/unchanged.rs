@@ -1,9 +1,11 @@
 //! A project is back only when the services are up that its rollback has left alone, above all the database.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::apps::AppWithSummary;
 use crate::client::http::MasterClient;
+use crate::client::marathon::Completion;
 use crate::commands::releases;
 use crate::follow::{self, Change, ChangeKind};
 use crate::groups::Group;
@@ -13,22 +15,29 @@ use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::status::ProblemCode;
 use platformd_core::domain::AppId;
 
-/// Waits for the services of release `target` that are down.
+/// The apps of a release. Read them before the rollback, whose own release may push that one out of the list.
+pub(super) async fn apps_of(
+    master: &MasterClient,
+    project: &AppId,
+    number: u32,
+) -> Result<BTreeSet<AppId>, ExitError> {
+    let releases = releases::read_project(master, project).await?.releases;
+    let found = releases.into_iter().filter(|release| release.number == number);
+    Ok(found.flat_map(|release| release.versions.into_keys()).collect())
+}
+
+/// Waits for those of the `released` apps that are down.
 pub(super) async fn wait_until_up(
     master: &MasterClient,
     project: &AppId,
-    target: u32,
+    released: &BTreeSet<AppId>,
     timeout: Duration,
 ) -> Result<(), ExitError> {
-    let info = releases::read_project(master, project).await?;
-    let release = info.releases.iter().find(|release| release.number == target);
-    let is_released = |id: &AppId| release.is_some_and(|release| release.versions.contains_key(id));
     let Some(group) = Group::find(master, project.clone()).await? else { return Ok(()) };
-    group.note_stopped(is_released);
+    group.note_stopped(|id| released.contains(id));
     let mut changes = Vec::new();
     for (id, member) in group.members {
-        let is_writer = info.apps.iter().any(|app| app.id == id && app.is_writer);
-        if is_released(&id) && is_down(&member, is_writer) {
+        if released.contains(&id) && is_down(&member) {
             let deployment = member.app.running_deployment().unwrap_or_default().to_owned();
             // Unlike a definition, this accepts instances of any version.
             changes.push(Change::new(id, deployment, member.app.version, ChangeKind::Scale));
@@ -46,12 +55,12 @@ pub(super) async fn wait_until_up(
     })
 }
 
-fn is_down(member: &AppWithSummary, is_writer: bool) -> bool {
+fn is_down(member: &AppWithSummary) -> bool {
     match member.summary.status {
         _ if member.has_finished() => false,
         AppStatus::Failing | AppStatus::Deploying | AppStatus::Unhealthy | AppStatus::Pending => true,
         // A migration stays failed after its rollback.
-        AppStatus::Failed => is_writer,
+        AppStatus::Failed => member.app.completion != Some(Completion::Required),
         _ => matches!(member.summary.problem, Some(ProblemCode::AppStarting | ProblemCode::AppUnreachable)),
     }
 }

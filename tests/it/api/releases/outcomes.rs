@@ -323,3 +323,30 @@ async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_s
         assert_eq!(shop.spec("migrate").cmd.as_deref(), Some("migrate 1"), "{end}");
     }
 }
+
+#[tokio::test]
+async fn rollback_fails_while_a_service_without_data_has_used_up_its_restarts() {
+    let mut shop = Shop::at(Level::LATEST);
+    shop.add_services("  api: {image: api, restart: 'no', ports: ['81']}\n");
+    for tag in [1, 2] {
+        shop.release(tag, "").await;
+    }
+    shop.end(&shop.live("api")[0], TaskState::Failed, 1);
+    let text = shop.follow("rollback shop --timeout 1s", |shop| shop.settle(None)).await;
+    assert!(
+        text.contains("/shop is not up") && text.contains("/shop/api") && text.ends_with("exit 6"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn rollback_to_the_oldest_listed_release_looks_at_its_other_services() {
+    let mut shop = Shop::at(Level::LATEST);
+    for tag in 1..=20 {
+        shop.release(tag, "").await;
+    }
+    shop.change("stop shop/db", &[]).await;
+    let text = shop.follow("rollback shop --to 1", |shop| shop.settle(None)).await;
+    assert!(text.contains("/shop/db is stopped; 'platformd start"), "{text}");
+    shop.expect("rollback shop --to 1", &["has no release 1"]).await;
+}
