@@ -24,14 +24,8 @@ pub(crate) async fn wait(master: &MasterClient, name: &str, mut timeout: Duratio
     let changes = match groups::resolve(master, name).await? {
         Named::App(id) => {
             timeout = wait_for_pending_keys(master, &id, timeout, timeout).await?;
-            let app = apps::find(master, &id).await;
-            let deployments = read_deployments(master).await?;
-            let deleted = deletions(&id, &deployments, &[]);
-            if deleted.is_empty() || apps::exists(master, &id).await? {
-                vec![latest_change(id, app?, deployments.iter())]
-            } else {
-                deleted
-            }
+            let app = apps::find(master, &id).await?;
+            vec![latest_change(id, app, read_deployments(master).await?.iter())]
         }
         Named::Group(group) => {
             let limit = timeout;
@@ -94,14 +88,14 @@ fn latest_change<'a>(id: AppId, app: App, deployments: impl Iterator<Item = &'a 
     Change::new(id, followed.unwrap_or_default().to_owned(), app.version, ChangeKind::Definition)
 }
 
-/// The apps at or below `name` that no longer exist, and whose instances a deployment is still stopping.
+/// The apps of the group `name` that no longer exist, and whose instances a deployment is still stopping.
 fn deletions(name: &AppId, deployments: &[Deployment], existing: &[&str]) -> Vec<Change> {
     let mut changes = Vec::new();
     for deployment in deployments.iter().filter(|it| it.status == DeploymentStatus::Running) {
         let deleted = deployment.plan.iter().flat_map(|plan| &plan.changes).filter(|it| it.to.is_none());
         let current = deployment.apps.iter().map(|it| it.app.as_str());
         let mut ids: BTreeSet<&str> = deleted.map(|it| it.app.as_str()).chain(current).collect();
-        ids.retain(|id| (*id == name.as_str() || apps::is_in_group(id, name)) && !existing.contains(id));
+        ids.retain(|id| apps::is_in_group(id, name) && !existing.contains(id));
         let change =
             |id| Change::new(id, deployment.id.clone(), deployment.version.clone(), ChangeKind::Deletion);
         changes.extend(ids.into_iter().filter_map(|id| AppId::parse(id).ok()).map(change));

@@ -152,10 +152,12 @@ async fn status_does_not_call_the_running_version_of_a_kept_database_failed() {
 }
 
 #[tokio::test]
-async fn wait_follows_a_service_that_is_deleted_but_still_stops() {
-    for (change, name) in
-        [("deploy . --prune", "shop"), ("deploy . --prune", "shop/worker"), ("delete shop", "shop")]
-    {
+async fn wait_follows_a_pruned_service_but_does_not_succeed_for_a_deleted_name() {
+    for (change, name, exists) in [
+        ("deploy . --prune", "shop", true),
+        ("deploy . --prune", "shop/worker", false),
+        ("delete shop", "shop", false),
+    ] {
         let mut shop = Shop::at(Level::LATEST);
         shop.add_services(WORKER);
         shop.release(1, "").await;
@@ -164,10 +166,13 @@ async fn wait_follows_a_service_that_is_deleted_but_still_stops() {
         shop.expect(&format!("{change} -d"), &["exit 0"]).await;
         (0..3).for_each(|_| shop.step());
         assert!(shop.cluster.state.current(&id("worker")).is_none() && !shop.live("worker").is_empty());
+        if !exists {
+            shop.expect(&format!("wait {name}"), &["not found", "exit 1"]).await;
+            continue;
+        }
         shop.expect(&format!("wait {name} --timeout 1s"), &["not done after 1 s", "exit 6"]).await;
         let text = shop.follow(&format!("wait {name}"), |shop| shop.settle(None)).await;
         assert!(text.contains("/shop/worker: deleted") && text.ends_with("exit 0"), "{text}");
-        shop.expect("wait shop/worker", &["not found", "exit 1"]).await;
     }
 }
 
