@@ -7,7 +7,7 @@ use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
-use platformd_core::state::{AppChange, ClusterState};
+use platformd_core::state::{AppChange, ClusterState, InstanceRow};
 
 /// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
 ///
@@ -96,7 +96,7 @@ pub(super) fn interrupted_dependencies(
     let is_database = |app: &AppId| {
         ended.contains(app)
             && state.current(app).is_some_and(AppVersion::is_service_with_data)
-            && state.app_instances(app).any(|row| row.is_live())
+            && state.app_instances(app).any(InstanceRow::is_live)
     };
     // Most requests end here, without a scan of all apps.
     if !ended.iter().any(|app| is_database(app)) {
