@@ -1,7 +1,7 @@
 //! Records what is known about the versions that a deployment replaces.
 
 use crate::domain::{AppId, AppVersion, Level, SpecChange, SpecVersion};
-use crate::state::{ClusterState, ReplacedVersion, StartDeployment};
+use crate::state::{AppChange, ClusterState, ReplacedVersion, StartDeployment};
 
 /// Must precede all changes, since that of a migration can end the waits of other apps.
 pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
@@ -11,7 +11,7 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for change in &start.changes {
         let app = &change.app;
         let Some(version) = state.apps.get(app).map(|row| row.version) else { continue };
-        let unproven = unproven_since_stopped_deploy(state, app);
+        let unproven = unproven_since_stopped_deploy(state, change);
         if !unproven.is_empty() {
             for version in unproven {
                 let replaced = ReplacedVersion::Unmigrated(state.lacked_migrations(app, version));
@@ -35,11 +35,11 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     }
 }
 
-/// The versions of a migration's current definition, if that was deployed without instances and was started without
-/// success. Such a deployment succeeds and makes it the last good one, since it may be meant to turn the migration off.
-fn unproven_since_stopped_deploy(state: &ClusterState, app: &AppId) -> Vec<SpecVersion> {
-    let was_started = |it: &AppVersion| it.spec.instances > 0 || state.has_failed_last_run(app);
-    let current = state.current(app).filter(|it| it.is_migration() && was_started(it));
+/// The versions of a migration's current definition, if that was deployed without instances, is needed, and has not succeeded.
+/// Such a deployment makes it the last good one, since it may be meant to turn the migration off.
+fn unproven_since_stopped_deploy(state: &ClusterState, change: &AppChange) -> Vec<SpecVersion> {
+    let app = &change.app;
+    let current = state.current(app).filter(|it| it.is_migration());
     let Some(current) = current.filter(|_| state.is_last_good(app) && !state.has_app_finished(app)) else {
         return Vec::new();
     };
@@ -50,7 +50,13 @@ fn unproven_since_stopped_deploy(state: &ClusterState, app: &AppId) -> Vec<SpecV
             && current.spec.diff(&it.spec) != SpecChange::Replace
             && state.replaced_version(app, version) == Some(&ReplacedVersion::Worked)
     });
-    if !was_stopped || has_succeeded {
+    let was_started = current.spec.instances > 0 || state.has_failed_last_run(app);
+    // A change that keeps the definition may be its first start.
+    let is_skipped = || {
+        change.content.as_ref().is_none_or(|it| it.last_config_change != config)
+            && state.apps.values().any(|row| row.awaited_migrations.contains_key(app))
+    };
+    if !was_stopped || has_succeeded || !(was_started || is_skipped()) {
         return Vec::new();
     }
     state

@@ -355,3 +355,24 @@ async fn rollback_to_the_oldest_listed_release_looks_at_its_other_services() {
     assert!(text.contains("/shop/db is stopped; 'platformd start"), "{text}");
     shop.expect("rollback shop --to 1", &["has no release 1"]).await;
 }
+
+#[tokio::test]
+async fn rollback_skips_a_release_whose_migration_never_ran_unless_that_was_turned_off() {
+    for (stopped, restored) in [(&["shop", "shop/migrate"][..], "web 1"), (&["shop/migrate"], "web 2")] {
+        let mut shop = Shop::at(Level::LATEST);
+        for tag in 1..=3 {
+            let migration =
+                json!({"id": "migrate", "cmd": format!("migrate {tag}"), "completion": "required"});
+            let web = json!({"id": "web", "cmd": format!("web {tag}"), "dependencies": ["migrate"]});
+            shop.write("shop.json", &json!({"id": "/shop", "apps": [migration, web]}).to_string());
+            shop.change("deploy shop.json", &[]).await;
+            for name in stopped.iter().filter(|_| tag == 1) {
+                shop.change(&format!("stop {name}"), &[]).await;
+            }
+        }
+        shop.change("start shop", &[]).await;
+        shop.change("rollback shop", &[]).await;
+        assert_eq!(shop.spec("web").cmd.as_deref(), Some(restored));
+        assert_eq!(shop.started("web").len(), 1, "{restored}");
+    }
+}
