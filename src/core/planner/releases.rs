@@ -6,7 +6,7 @@ use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_
 use crate::domain::group::is_in_group;
 use crate::domain::release::{RollbackRequest, SecretChoice};
 use crate::domain::{ActionKind, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
-use crate::state::{AppRow, ClusterState, Release, ReleaseOutcome, StartDeployment};
+use crate::state::{AppRow, ClusterState, MigrationResult, Release, ReleaseOutcome, StartDeployment};
 
 /// A larger group has no releases, since each names all of its apps.
 const APPS_MAX: usize = 1_000;
@@ -91,9 +91,22 @@ pub fn obstacle(state: &ClusterState, release: &Release) -> Option<String> {
     None
 }
 
-/// A release of stopped apps succeeds without running the migrations that it changes.
+/// A release of stopped apps succeeds without running the migrations that it changes. Only one that is turned off, and that no
+/// app waits for, may stay so.
 fn unfinished_migration<'a>(state: &ClusterState, release: &'a Release) -> Option<&'a AppId> {
-    release.changed.iter().find(|app| release.apps.get(*app).is_some_and(|it| state.would_skip_run(app, *it)))
+    let is_awaited = |migration: &AppId| {
+        release
+            .apps
+            .iter()
+            .any(|(app, version)| state.lacked_migrations(app, *version).contains_key(migration))
+    };
+    release.changed.iter().find(|app| {
+        release.apps.get(*app).is_some_and(|version| {
+            state.would_skip_run(app, *version)
+                && (state.migration_result(app, *version) != Some(MigrationResult::TurnedOff)
+                    || is_awaited(app))
+        })
+    })
 }
 
 /// Whether a later rollback went back to before `release`.
@@ -199,7 +212,7 @@ impl Rollback<'_> {
         secrets: Option<SecretChoice>,
     ) -> Result<(), RollbackError> {
         let (app, release) = (&old.app, self.target.number);
-        let spec = restored_spec(state, old, secrets);
+        let spec = restored_spec(state, (version, old), secrets);
         let running = running_version(state, app);
         let is_writer =
             old.spec.is_writing_service() || running.is_some_and(|(_, it)| it.spec.is_writing_service());
@@ -260,7 +273,8 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
-        if state.would_skip_migration(app, version) {
+        let is_turned_off = spec.instances == 0 && state.is_restorable_only_stopped(app, version);
+        if state.would_skip_migration(app, version) && !is_turned_off {
             let release = self.target.number;
             let note = format!(
                 "{app} is not rolled back, since its version in release {release} needs, or is, a migration that has not succeeded"
@@ -302,7 +316,7 @@ pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
     if state.would_skip_run(app, version) {
         version = state.apps.get(app)?.last_good?;
     }
-    let spec = restored_spec(state, state.versions.get(&(app.clone(), version))?, None);
+    let spec = restored_spec(state, (version, state.versions.get(&(app.clone(), version))?), None);
     Some(Edit::Restore { spec: Box::new(spec), version })
 }
 
@@ -320,7 +334,11 @@ pub fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(Spec
 }
 
 /// `old` with today's number of instances, and today's values of the user's own keys and secrets.
-fn restored_spec(state: &ClusterState, old: &AppVersion, secrets: Option<SecretChoice>) -> RunSpec {
+fn restored_spec(
+    state: &ClusterState,
+    (version, old): (SpecVersion, &AppVersion),
+    secrets: Option<SecretChoice>,
+) -> RunSpec {
     let (app, mut spec) = (&old.app, old.spec.clone());
     let current = state.current(app);
     if let Some(current) = current {
@@ -349,6 +367,10 @@ fn restored_spec(state: &ClusterState, old: &AppVersion, secrets: Option<SecretC
         && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
     {
         spec.instances = old.spec.instances;
+    }
+    // A later version that has finished stays, since the next release would otherwise find the migration stopped.
+    if state.is_restorable_only_stopped(app, version) && !state.has_app_finished(app) {
+        spec.instances = 0;
     }
     spec
 }

@@ -83,11 +83,6 @@ impl ClusterState {
         self.needed_migrations(app, spec).into_iter().filter(is_missing).collect()
     }
 
-    /// Whether neither a run nor a deployment of the current definition of a migration has succeeded.
-    pub fn is_untried(&self, migration: &AppId) -> bool {
-        !self.is_last_good(migration) && !self.has_app_finished(migration)
-    }
-
     /// Whether it is the app's last good definition, as after a cancelled restart, or its instances were ready with it.
     fn has_worked(&self, app: &AppRow, spec: &RunSpec) -> bool {
         let is_same = |other: &AppVersion| spec.diff(&other.spec) != SpecChange::Replace;

@@ -31,6 +31,7 @@ pub mod invariants;
 pub mod jobs;
 pub mod joins;
 pub mod kv;
+mod migration_runs;
 mod owner;
 pub mod packed;
 mod project_directories;
@@ -82,6 +83,7 @@ pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, Schedu
 pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
+pub use migration_runs::MigrationResult;
 pub use project_volumes::ProjectVolume;
 pub use pulls::RecordedPull;
 pub use quotas::{QuotaExceeded, RoleLimit};

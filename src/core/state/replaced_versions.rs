@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
-use crate::domain::{AppId, AppVersion, SpecVersion};
+use crate::domain::{AppId, SpecVersion};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacedVersion {
@@ -47,17 +47,6 @@ impl ClusterState {
     /// Whether a rollback to this version of an app would do without a migration: one that it needs, or itself.
     pub fn would_skip_migration(&self, app: &AppId, version: SpecVersion) -> bool {
         self.would_skip_run(app, version) || !self.lacked_migrations(app, version).is_empty()
-    }
-
-    /// Whether this version of an app is a migration that has not succeeded.
-    pub fn lacks_successful_run(&self, app: &AppId, version: SpecVersion) -> bool {
-        if self.apps.get(app).is_some_and(|row| row.version == version) {
-            return self.current(app).is_some_and(AppVersion::is_migration)
-                && !self.has_app_finished(app)
-                && !self.is_last_good(app);
-        }
-        matches!(self.replaced_version(app, version), Some(ReplacedVersion::Unmigrated(_)))
-            && self.versions.get(&(app.clone(), version)).is_some_and(|stored| stored.is_migration())
     }
 
     /// Whether a rollback would show this version of a migration as finished, although it has not succeeded. One that is running

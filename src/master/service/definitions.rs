@@ -7,7 +7,7 @@ use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOption
 use platformd_core::api_types::definitions::VersionOutcome;
 use platformd_core::domain::{AppId, DeploymentId, Object, Permission, RunSpec, Timestamp};
 use platformd_core::planner::{Definitions, next_version, replaces_instances, unsuccessful_versions};
-use platformd_core::state::{AppChange, ClusterState, GroupChanges, ReplacedVersion};
+use platformd_core::state::{AppChange, ClusterState, GroupChanges, MigrationResult, ReplacedVersion};
 
 /// The stored versions of an app or pod, the newest first.
 pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome> {
@@ -17,7 +17,8 @@ pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome
         let replaced = state.replaced_version(app, version);
         let is_current_and_good =
             state.apps.get(app).is_some_and(|row| row.version == version && row.last_good == Some(version));
-        let has_worked = replaced == Some(&ReplacedVersion::Worked) || is_current_and_good;
+        let has_worked = (replaced == Some(&ReplacedVersion::Worked) || is_current_and_good)
+            && state.migration_result(app, version) != Some(MigrationResult::Unfinished);
         VersionOutcome {
             has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
             version: version.to_string(),

@@ -51,8 +51,10 @@ pub fn release_info(state: &ClusterState, project: &AppId, release: &Release) ->
         ReleaseOutcome::Succeeded => ReleaseResult::Superseded,
     };
     let has_failed = |app: &&AppId| {
+        let has_failed_migration = || state.has_failed_last_run(app) && state.is_unfinished_migration(app);
         result == ReleaseResult::Current
-            && state.app_instances(app).any(|row| row.has_failed && !state.is_outdated(row))
+            && (has_failed_migration()
+                || state.app_instances(app).any(|row| row.has_failed && !state.is_outdated(row)))
     };
     ReleaseInfo {
         project: project.to_string(),

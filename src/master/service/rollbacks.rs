@@ -29,7 +29,8 @@ pub(super) fn check_migrations(
         let is_stopped = changed.or(state.current(app)).is_some_and(|it| it.spec.instances == 0);
         // Only this edit of an existing app names the earlier configuration, so that the app waits for its migration again.
         let waits_again = !skips_run && matches!(edit, Edit::Rollback(_)) && state.apps.contains(app);
-        if is_stopped && (changed.is_none() || waits_again) {
+        if is_stopped && (changed.is_none() || waits_again || state.is_restorable_only_stopped(app, version))
+        {
             continue;
         }
         let fault = if let Some(migration) = lacked.keys().next() {
@@ -113,7 +114,10 @@ pub(super) fn older_writers(
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a
 /// migration, or is that migration. `None` if the app was deleted in such a version.
 pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
-    if !state.would_skip_migration(app, before) || state.level() < Level::V0_4 {
+    if !state.would_skip_migration(app, before)
+        || state.is_restorable_only_stopped(app, before)
+        || state.level() < Level::V0_4
+    {
         return Some(Edit::Rollback(before));
     }
     let last_good = state.apps.get(app)?.last_good;

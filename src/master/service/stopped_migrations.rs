@@ -40,7 +40,7 @@ pub(super) fn check(
             if authorization::app(access, state, id).is_err() {
                 continue;
             }
-            if state.is_untried(id) {
+            if state.is_unfinished_migration(id) {
                 return Err(refusal(state, app, id));
             }
             if stopped.spec.diff(&migration.spec) == SpecChange::Replace {

@@ -10,6 +10,7 @@ mod resources;
 mod restored;
 mod secret_variables;
 mod sequences;
+mod stopped;
 mod unmigrated;
 
 use std::process::Stdio;

@@ -40,7 +40,8 @@ fn record_stopped(state: &mut ClusterState, start: &StartDeployment) {
     for new in changed.filter(|it| it.spec.instances == 0 && it.last_config_change == start.version) {
         // A migration that never had instances is turned off.
         let is_missing = |it: &&AppVersion| {
-            state.is_untried(&it.app) && state.app_versions(&it.app).any(|(_, it)| it.spec.instances > 0)
+            state.apps.get(&it.app).is_some_and(|row| state.lacks_successful_run(&it.app, row.version))
+                && state.app_versions(&it.app).any(|(_, it)| it.spec.instances > 0)
         };
         let missing = state.needed_migrations(&new.app, &new.spec).into_iter().filter(is_missing);
         for migration in missing.map(|it| it.app.clone()).collect::<Vec<AppId>>() {

@@ -187,7 +187,7 @@ async fn wait_and_rollback_name_a_stopped_database() {
     assert!(text.contains(NOTE) && text.ends_with("exit 0"), "{text}");
 }
 
-fn define_in_json(shop: &Shop, tag: u32) {
+pub(super) fn define_in_json(shop: &Shop, tag: u32) {
     let migration = |id: &str, needed: &str| {
         json!({"id": id, "cmd": format!("{id} {tag}"), "container": {"docker": {"image": id}}, "completion": "required",
             "upgradeStrategy": {"maxAttempts": 1}, "dependencies": [needed]})
@@ -320,6 +320,9 @@ async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_s
         }
         if end == "is stopped" {
             shop.change("stop shop --force", &[]).await;
+            define_in_json(&shop, 3);
+            shop.expect("deploy shop.json -d", &["the new version of /shop/seed", REFUSAL, "exit 2"]).await;
+            shop.change("stop shop/seed", &[]).await;
         }
         deploy(&mut shop, 3, " --force").await;
         shop.expect("rollback shop --to 2", &["its migration /shop/migrate has not succeeded", "exit 1"])

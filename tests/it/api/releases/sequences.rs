@@ -175,8 +175,10 @@ struct Sequence {
     failed: BTreeSet<String>,
     launched: BTreeSet<TaskId>,
     delay: (AppId, usize),
-    /// The images of migrations, also of those that a warning has excused.
+    /// The images of migrations.
     succeeded: BTreeSet<String>,
+    /// Those that a service may start without, since a warning has said so.
+    excused: BTreeSet<String>,
     /// The last version of each service that has worked on the data. A warning removes it.
     last_on_data: BTreeMap<AppId, u32>,
 }
@@ -209,6 +211,7 @@ impl Sequence {
             launched: BTreeSet::new(),
             delay: (id("db"), 0),
             succeeded: BTreeSet::new(),
+            excused: BTreeSet::new(),
             last_on_data: BTreeMap::new(),
         };
         Some((sequence.play(actions).await.err()?, sequence.history.clone()))
@@ -328,7 +331,7 @@ impl Sequence {
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
         for migration in MIGRATIONS {
             if response.contains(&format!("starts without its migration {}", id(migration))) {
-                self.succeeded.insert(format!("{migration}:{}", self.tag));
+                self.excused.insert(format!("{migration}:{}", self.tag));
             }
         }
         let lines = response.lines().filter(|line| !line.ends_with(" started"));
@@ -382,6 +385,10 @@ impl Sequence {
             .ok_or("a deployment does not end although none of its tasks has failed".to_owned())
     }
 
+    fn may_do_without(&self, migration: &str) -> bool {
+        self.succeeded.contains(migration) || self.excused.contains(migration)
+    }
+
     fn check_launches(&mut self) -> Result<(), String> {
         for row in NAMES.into_iter().flat_map(|service| self.shop.live(service)) {
             if !self.launched.insert(row.task.as_ref().unwrap().id.clone()) {
@@ -396,7 +403,7 @@ impl Sequence {
                 "seed" => &MIGRATIONS[..1],
                 _ => &[],
             };
-            if !needed.iter().all(|migration| self.succeeded.contains(&format!("{migration}:{tag}"))) {
+            if !needed.iter().all(|migration| self.may_do_without(&format!("{migration}:{tag}"))) {
                 return Err(format!("{service} starts without its migration"));
             }
             if self.last_on_data.get(&row.app).is_some_and(|last| tag < *last) {
@@ -446,6 +453,23 @@ impl Sequence {
             let has_succeeded = self.succeeded.contains(self.shop.spec(migration).image().unwrap());
             if list["apps"][0]["status"].as_str().unwrap() == "finished" && !has_succeeded {
                 return Err(format!("{migration} shows as finished, but has not succeeded"));
+            }
+        }
+        let project = api.get("/v1/projects/shop").await.expect_status(200).json();
+        for release in project["releases"].as_array().unwrap().iter().filter(|it| it["obstacle"].is_null()) {
+            for app in MIGRATIONS.map(id) {
+                let mut versions = self.shop.cluster.state.app_versions(&app);
+                let version = versions.find(|(it, _)| release["versions"][app.as_str()] == it.to_string());
+                let image = version.unwrap().1.spec.image().unwrap();
+                let is_changed = release["changed"].as_array().unwrap().contains(&json!(app));
+                let is_running = self.shop.cluster.state.has_running_migration(&app);
+                if is_changed && !is_running && self.failed.contains(image) && !self.succeeded.contains(image)
+                {
+                    return Err(format!(
+                        "release {} is restorable, but {image} has only failed",
+                        release["number"]
+                    ));
+                }
             }
         }
         Ok(())
