@@ -26,7 +26,7 @@ use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use platformd_core::domain::{AppId, DeploymentId, Object, Permission, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, Object, Permission, SpecChange, Timestamp};
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
@@ -214,9 +214,11 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
             let rows = state.app_instances(app).filter(|it| it.is_counted() && !state.is_outdated(it));
             rows.filter_map(|it| it.task.as_ref()).any(|task| task.is_live() && task.agent != failed.agent)
         };
+        let is_kept = status != DeploymentStatus::Cancelled && has_kept_definition(state, change);
         AppFacts {
-            version: row.version.to_string(),
-            is_deploying: running.is_some_and(|it| it.touches(app)),
+            version: if is_kept { change.version.clone() } else { row.version.to_string() },
+            is_deploying: running.is_some_and(|it| it.touches(app))
+                || (is_kept && state.app_deployments(app).next().is_some()),
             instances: InstanceCounts::of_app(state, app, now).into(),
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
@@ -242,6 +244,19 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
         can_roll_back: running.is_some_and(|row| rollback_target(state, row, app).is_some()),
         app: app_facts,
     }
+}
+
+/// Whether later changes have only scaled or restarted the app, and left it running. A release goes on while they change a
+/// service that it leaves alone.
+fn has_kept_definition(state: &ClusterState, change: &Change) -> bool {
+    let (app, Some(at)) = (&change.app, Timestamp::parse(&change.version)) else { return false };
+    if change.kind != ChangeKind::Definition || state.apps.get(app).is_none_or(|row| row.version.0 <= at) {
+        return false;
+    }
+    let followed = state.app_versions(app).take_while(|(version, _)| version.0 <= at).last();
+    followed.zip(state.current(app)).is_some_and(|((_, followed), current)| {
+        current.spec.instances > 0 && current.spec.diff(&followed.spec) != SpecChange::Replace
+    })
 }
 
 fn notes(

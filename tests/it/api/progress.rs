@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use platformd::domain::{AgentId, Evidence, Resources, TaskId, TaskState, TaskStatus};
 use platformd::state::{Command, Placement};
+use platformd::testkit::TestCluster;
 use serde_json::{Value, json};
 
 use super::test_api::TestApi;
@@ -159,6 +160,36 @@ async fn tells_replaced_cancelled_and_deleted_changes_apart() {
     assert_eq!(follow(&api, &mut second).await["outcome"], "cancelled");
     api.delete("/v2/apps/web").await.expect_status(200);
     assert_eq!(follow(&api, &mut second).await["outcome"], "deleted");
+}
+
+#[tokio::test]
+async fn release_is_not_replaced_if_an_app_that_it_leaves_alone_is_scaled_or_restarted() {
+    for (method, path, body, outcome) in [
+        ("PATCH", "/v2/apps/web", json!({"instances": 2}), "succeeded"),
+        ("POST", "/v2/apps/web/restart", json!({}), "succeeded"),
+        ("PATCH", "/v2/apps/web", json!({"instances": 0}), "replaced"),
+        ("PATCH", "/v2/apps/web", json!({"cmd": "two"}), "replaced"),
+    ] {
+        let api = TestApi::default();
+        deploy(&api, "one").await;
+        api.run("/web", "a1");
+        api.settle();
+        let response = api.put("/v2/apps/other", json!({"cmd": "other"})).await;
+        let mut change = json!({"app": "web", "deployment": response.header("marathon-deployment-id"), "version": response.json()["version"]});
+        let headers = [("content-type", "application/json")];
+        api.send_text(method, path, &headers, &body.to_string()).await.expect_status(200);
+        let meanwhile = if outcome == "succeeded" { "running" } else { outcome };
+        assert_eq!(follow(&api, &mut change).await["outcome"], meanwhile, "{path} {body}");
+        let mut cluster = TestCluster::default();
+        cluster.state = (*api.state()).clone();
+        cluster.advance_time(api.state().now.since(cluster.now()));
+        for _ in 0..10 {
+            cluster.advance_time(Duration::from_secs(5));
+            cluster.settle();
+        }
+        let api = TestApi::with_state(cluster.state);
+        assert_eq!(follow(&api, &mut change).await["outcome"], outcome, "{path} {body}");
+    }
 }
 
 #[tokio::test]
