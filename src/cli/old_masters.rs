@@ -62,6 +62,7 @@ fn data_in(mut volumes: Vec<VolumeInfo>) -> Option<AppDataInfo> {
     volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
     let first = volumes.first()?;
     Some(AppDataInfo {
+        running_migration: None,
         app: first.app.clone(),
         kind: first.reserved_bytes.map_or(DataKind::ProjectVolume, |_| DataKind::InstanceVolumes),
         running: volumes.iter().filter(|volume| volume.status == VolumeStatus::InUse).count(),

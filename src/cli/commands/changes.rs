@@ -16,11 +16,10 @@ use crate::client::marathon::{App, OneApp, Tasks};
 use crate::follow::accepted::accepted;
 use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
-use crate::output::screen::confirm;
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code};
-use platformd_core::domain::AppId;
+use platformd_core::domain::{AppId, TaskId};
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
 pub(super) const COMPARED_VERSIONS_MAX: usize = 20;
@@ -40,8 +39,10 @@ pub(crate) async fn scale(
     }
     let has_data = app_data::announce_scaling(master, &apps, instances).await;
     master.announce();
-    confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data, is_confirmed)?;
     if let Some((app, _)) = apps.first().filter(|_| !is_confirmed) {
+        let question = question_for(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data);
+        let stopped = (instances == 0).then_some(app.as_str());
+        app_data::confirm_interruption(master, stopped.into_iter().collect(), question).await?;
         app_data::confirm_scale_up(master, app, instances).await?;
     }
     let requests =
@@ -59,7 +60,10 @@ pub(crate) async fn stop(
     let targets = find_each(master, names).await?;
     let has_data = app_data::announce_scaling(master, &targets.all_apps(), 0).await;
     master.announce();
-    targets.confirm("Stop", names, has_data, is_confirmed)?;
+    if !is_confirmed {
+        app_data::confirm_interruption(master, targets.ids(), targets.question("Stop", names, has_data))
+            .await?;
+    }
     let requests =
         targets.apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", 0)))).collect();
     let mut changes = send_each(master, requests, ChangeKind::Scale, force).await?;
@@ -122,7 +126,8 @@ pub(crate) async fn restart(
         return restart_instance(master, name, &task).await;
     }
     let targets = find_each(master, names).await?;
-    app_data::announce_restart(master, targets.all_apps().iter().map(|(id, _)| id.as_str()).collect()).await;
+    app_data::announce_restart(master, targets.ids()).await;
+    app_data::confirm_interruption(master, targets.ids(), None).await?;
     let Targets { apps, groups } = targets;
     for (id, _) in apps.iter().filter(|(_, app)| app.is_stopped()) {
         print_note(&format!("{id} is stopped; 'platformd start {id}' starts it"));
@@ -137,6 +142,9 @@ pub(crate) async fn restart(
 
 /// Kills a task, so that it is replaced. There is no deployment to wait for.
 async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Result<(), ExitError> {
+    let owner = TaskId::new(task).app();
+    let warning =
+        app_data::confirm_interruption(master, owner.iter().map(AppId::as_str).collect(), None).await?;
     let body = Some(Json::field("ids", [task]));
     // A retry cannot kill the replacement, which has another task id.
     let response = send_change(master, Method::POST, "/v2/tasks/delete", body).await?;
@@ -148,6 +156,9 @@ async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Resu
         return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
     };
     app_data::announce_restart(master, [app.as_str()].into()).await;
+    if let Some(warning) = warning {
+        print_note(&warning);
+    }
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
 }
 
@@ -170,7 +181,10 @@ pub(crate) async fn delete(
     volumes::announce_unpurged(master, &to_purge).await?;
     let secrets = group::compose_secrets(master, &projects).await?;
     master.announce();
-    targets.confirm("Delete", names, has_data, is_confirmed)?;
+    if !is_confirmed {
+        app_data::confirm_interruption(master, targets.ids(), targets.question("Delete", names, has_data))
+            .await?;
+    }
     let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
     let is_one_request = !targets.groups.is_empty() && releases::are_supported(master).await?;
@@ -182,18 +196,12 @@ pub(crate) async fn delete(
     follow(master, &changes, follow_flags).await.and(secrets)
 }
 
-/// Asks once on a terminal before an action that takes several apps, or data, out of service.
-fn confirm_change(
-    action: &str,
-    names: &[String],
-    has_data: bool,
-    is_confirmed: bool,
-) -> Result<(), ExitError> {
+/// What to ask on a terminal before an action that takes several apps, or data, out of service.
+fn question_for(action: &str, names: &[String], has_data: bool) -> Option<String> {
     match names {
-        _ if is_confirmed => Ok(()),
-        [name] if has_data => confirm(&format!("{action} {name}?")),
-        [] | [_] => Ok(()),
-        _ => confirm(&format!("{action} {} apps: {}?", names.len(), names.join(", "))),
+        [name] if has_data => Some(format!("{action} {name}?")),
+        [] | [_] => None,
+        _ => Some(format!("{action} {} apps: {}?", names.len(), names.join(", "))),
     }
 }
 
@@ -211,18 +219,17 @@ impl Targets {
     }
 
     /// Always asks about a group, since its name may have been meant as that of an app.
-    fn confirm(
-        &self,
-        action: &str,
-        names: &[String],
-        has_data: bool,
-        is_confirmed: bool,
-    ) -> Result<(), ExitError> {
-        if self.groups.is_empty() || is_confirmed {
-            return confirm_change(action, names, has_data, is_confirmed);
+    fn question(&self, action: &str, names: &[String], has_data: bool) -> Option<String> {
+        if self.groups.is_empty() {
+            return question_for(action, names, has_data);
         }
         let apps = self.apps.iter().map(|(id, _)| id.to_string());
-        confirm(&format!("{action} {}?", join(apps.chain(self.groups.iter().map(group::describe)), ", and ")))
+        Some(format!("{action} {}?", join(apps.chain(self.groups.iter().map(group::describe)), ", and ")))
+    }
+
+    fn ids(&self) -> BTreeSet<&str> {
+        let members = self.groups.iter().flat_map(|group| &group.members).map(|(id, _)| id);
+        self.apps.iter().map(|(id, _)| id).chain(members).map(AppId::as_str).collect()
     }
 }
 

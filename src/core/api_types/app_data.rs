@@ -23,6 +23,15 @@ pub struct AppDataInfo {
     /// Instances that have a task.
     pub running: usize,
     pub warnings: DataWarnings,
+    /// A migration that needs this app, and may fail halfway if the app goes down now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_migration: Option<AppId>,
+}
+
+impl AppDataInfo {
+    pub fn describe_interruption(app: &AppId, migration: &AppId) -> String {
+        format!("{app} goes down while the migration {migration} is running, which may then fail halfway")
+    }
 }
 
 /// What a user should know before an operation.

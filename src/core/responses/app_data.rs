@@ -1,5 +1,7 @@
 //! Encodes the data of apps.
 
+use std::collections::BTreeMap;
+
 use crate::api_types::app_data::{AppDataInfo, AppDataList, DataWarnings};
 use crate::api_types::volumes::VolumeInfo;
 use crate::domain::{AgentId, AppId};
@@ -12,13 +14,20 @@ impl AppDataList {
     /// The apps that have data. With `agent`, only those with data there, and only their volumes there.
     pub fn of(state: &ClusterState, app: Option<&AppId>, agent: Option<&AgentId>) -> Self {
         let ids = state.apps.iter().map(|(id, _)| id).filter(|id| app.is_none_or(|app| app == *id));
-        let mut all = ids.filter_map(|id| describe(state, id, agent));
+        let migrations: BTreeMap<&AppId, &AppId> =
+            state.services_under_migration().into_iter().map(|(migration, app)| (app, migration)).collect();
+        let mut all = ids.filter_map(|id| describe(state, id, agent, migrations.get(id).copied()));
         let apps = all.by_ref().take(LISTED_MAX).collect();
         Self { apps, apps_omitted: all.count() }
     }
 }
 
-fn describe(state: &ClusterState, app: &AppId, agent: Option<&AgentId>) -> Option<AppDataInfo> {
+fn describe(
+    state: &ClusterState,
+    app: &AppId,
+    agent: Option<&AgentId>,
+    running_migration: Option<&AppId>,
+) -> Option<AppDataInfo> {
     let spec = &state.current(app)?.spec;
     let data = spec.data()?;
     let mut locations = state.data_of(app);
@@ -38,6 +47,7 @@ fn describe(state: &ClusterState, app: &AppId, agent: Option<&AgentId>) -> Optio
             on_restart: data.restart_warning().map(|warning| warning + kept_image_note(state, app)),
             on_scale_up: data.scaling_warning(spec.instances, u32::MAX),
         },
+        running_migration: running_migration.cloned(),
     })
 }
 

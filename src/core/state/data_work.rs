@@ -1,5 +1,6 @@
 //! Work on data that must be neither repeated nor interrupted: migrations, and starts that may be filling a volume.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow, InstanceRow};
@@ -70,6 +71,20 @@ impl ClusterState {
     pub fn has_running_migration(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)
             && self.app_instances(app).any(|row| row.is_live() && !self.is_outdated(row))
+    }
+
+    /// Each running migration, with each running service that has data and that it needs. Reads every app.
+    pub fn services_under_migration(&self) -> BTreeSet<(&AppId, &AppId)> {
+        let running = self.apps.values().filter(|row| self.has_running_migration(&row.id));
+        let needs = running.filter_map(|row| self.current(&row.id)).flat_map(|migration| {
+            self.direct_dependencies(&migration.app, &migration.spec).map(|(_, app)| (&migration.app, app))
+        });
+        needs.filter(|(_, app)| self.is_running_service_with_data(app)).collect()
+    }
+
+    pub fn is_running_service_with_data(&self, app: &AppId) -> bool {
+        self.current(app).is_some_and(AppVersion::is_service_with_data)
+            && self.app_instances(app).any(InstanceRow::is_live)
     }
 
     /// Whether the app is a migration, and a reachable task of an earlier configuration is on its way out.

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use super::cancelled_upgrades::refusal;
 use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
-use platformd_core::state::{AppChange, ClusterState, InstanceRow};
+use platformd_core::state::{AppChange, ClusterState};
 
 /// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
 ///
@@ -93,31 +94,18 @@ pub(super) fn interrupted_dependencies(
         change.content.as_deref().is_none_or(|it| is_stopped(&it.spec)) || replaces_instances(state, change)
     };
     let ended: BTreeSet<&AppId> = changes.iter().filter(ends_instances).map(|change| &change.app).collect();
-    let is_database = |app: &AppId| {
-        ended.contains(app)
-            && state.current(app).is_some_and(AppVersion::is_service_with_data)
-            && state.app_instances(app).any(InstanceRow::is_live)
-    };
     // Most requests end here, without a scan of all apps.
-    if !ended.iter().any(|app| is_database(app)) {
+    if !ended.iter().any(|app| state.is_running_service_with_data(app)) {
         return Vec::new();
     }
-    let goes_on = |app: &&AppId| {
-        !ended.contains(app)
-            && state.has_running_migration(app)
-            && authorization::app(access, state, app).is_ok()
-    };
-    let migrations = state.apps.values().map(|row| &row.id).filter(goes_on);
-    let mut warnings = Vec::new();
-    for migration in migrations.filter_map(|id| state.current(id)) {
-        let id = &migration.app;
-        let needed: BTreeSet<&AppId> =
-            state.direct_dependencies(id, &migration.spec).map(|(_, app)| app).collect();
-        for app in needed.into_iter().filter(|app| is_database(app)) {
-            let text =
-                format!("{app} goes down while the migration {id} is running, which may then fail halfway");
-            warnings.push((app.clone(), text));
-        }
-    }
-    warnings
+    let mut needs = state.services_under_migration();
+    needs.retain(|(migration, app)| {
+        ended.contains(app)
+            && !ended.contains(migration)
+            && authorization::app(access, state, migration).is_ok()
+    });
+    needs
+        .into_iter()
+        .map(|(migration, app)| (app.clone(), AppDataInfo::describe_interruption(app, migration)))
+        .collect()
 }

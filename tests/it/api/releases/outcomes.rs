@@ -299,6 +299,24 @@ async fn warns_before_a_database_stops_under_its_running_migration() {
 }
 
 #[tokio::test]
+async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migration() {
+    const WARNING: &str = "/shop/db goes down while the migration /shop/migrate is running";
+    let mut shop = migrating_shop("").await;
+    let (db, before) = (shop.live("db").remove(0).task.unwrap().id, shop.cluster.state.index);
+    if has_programs(&["script"]) {
+        for line in
+            ["stop shop/db", "scale shop/db 0", "delete shop/db", "restart shop/db", &format!("restart {db}")]
+        {
+            let text = shop.expect(&format!("tty {line} -d"), &[WARNING, "exit 1"]).await;
+            assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
+        }
+        let text = shop.expect("tty stop shop -d", &["[y/N]", "exit 1"]).await;
+        assert!(!text.contains(WARNING), "{text}");
+    }
+    shop.expect(&format!("restart {db}"), &[WARNING, "exit 0"]).await;
+}
+
+#[tokio::test]
 async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_succeeded() {
     for end in ["fails", "is replaced", "is stopped"] {
         let mut shop = Shop::at(Level::LATEST);
