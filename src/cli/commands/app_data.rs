@@ -64,8 +64,8 @@ pub(super) async fn announce_restart(master: &MasterClient, apps: BTreeSet<&str>
     warn(&data, |it| it.warnings.on_restart.clone().filter(|_| it.running > 0));
 }
 
-/// Asks on a terminal before one of `apps` goes down under a running migration that is not among them, and otherwise only
-/// if there is a `question`. Returns the warning.
+/// Asks on a terminal before one of `apps` goes down under a running migration, and otherwise only if there is a
+/// `question`. Returns the warning.
 pub(super) async fn confirm_interruption(
     master: &MasterClient,
     apps: BTreeSet<&str>,
@@ -73,9 +73,12 @@ pub(super) async fn confirm_interruption(
 ) -> Result<Option<String>, ExitError> {
     let data = get(master, apps.clone()).await.ok().flatten().unwrap_or_default();
     let warning = data.iter().find_map(|it| {
-        let migration =
-            it.running_migration.as_ref().filter(|migration| !apps.contains(migration.as_str()))?;
-        Some(AppDataInfo::describe_interruption(&it.app, migration))
+        let migration = it.running_migration.as_ref()?;
+        Some(if apps.contains(migration.as_str()) {
+            format!("The migration {migration} is running, and would be stopped before it has finished")
+        } else {
+            AppDataInfo::describe_interruption(&it.app, migration)
+        })
     });
     match (&warning, question) {
         (Some(warning), question) => {

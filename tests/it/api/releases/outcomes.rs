@@ -310,8 +310,11 @@ async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migrat
             let text = shop.expect(&format!("tty {line} -d"), &[WARNING, "exit 1"]).await;
             assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
         }
-        let text = shop.expect("tty stop shop -d", &["[y/N]", "exit 1"]).await;
-        assert!(!text.contains(WARNING), "{text}");
+        for line in ["stop shop --force", "restart shop --force", "delete shop"] {
+            let parts = ["/shop/migrate is running, and would be stopped", "[y/N]", "exit 1"];
+            shop.expect(&format!("tty {line} -d"), &parts).await;
+            assert_eq!(shop.cluster.state.index, before);
+        }
     }
     shop.expect(&format!("restart {db}"), &[WARNING, "exit 0"]).await;
 }
