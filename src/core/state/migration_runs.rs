@@ -4,14 +4,14 @@
 //! turn the migration off. So only the versions that had instances tell.
 
 use super::{ClusterState, ReplacedVersion};
-use crate::domain::{AppId, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, SpecChange, SpecVersion};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationResult {
     Succeeded,
     /// It has failed or was stopped, or its first run has yet to end.
     Unfinished,
-    /// It has never had instances.
+    /// It was deployed without instances, and has had none since.
     TurnedOff,
 }
 
@@ -25,17 +25,32 @@ impl ClusterState {
         if stored.spec.instances > 0 && self.has_succeeded_with_instances(app, version) {
             return Some(MigrationResult::Succeeded);
         }
-        let mut started = self
-            .app_versions(app)
-            .filter(|(_, it)| it.spec.instances > 0 && stored.spec.diff(&it.spec) != SpecChange::Replace)
-            .peekable();
-        Some(if started.peek().is_none() {
-            MigrationResult::TurnedOff
-        } else if started.any(|(other, _)| self.has_succeeded_with_instances(app, other)) {
-            MigrationResult::Succeeded
-        } else {
-            MigrationResult::Unfinished
-        })
+        let mut result = MigrationResult::TurnedOff;
+        for (other, it) in self.versions_beside(app, version).filter(|(_, it)| it.spec.instances > 0) {
+            if stored.spec.diff(&it.spec) != SpecChange::Replace
+                && self.has_succeeded_with_instances(app, other)
+            {
+                return Some(MigrationResult::Succeeded);
+            }
+            // Failures before its rollback do not count, since a user may deploy it again to do without it.
+            if it.last_config_change == stored.last_config_change {
+                result = MigrationResult::Unfinished;
+            }
+        }
+        Some(result)
+    }
+
+    /// The versions of the existing app if `version` is one of them, and otherwise those of deleted apps with its id.
+    fn versions_beside<'a>(
+        &'a self,
+        app: &'a AppId,
+        version: SpecVersion,
+    ) -> impl Iterator<Item = (SpecVersion, &'a AppVersion)> {
+        let created = self.apps.get(app).and_then(|row| row.created).unwrap_or_default();
+        let rows = self.versions.range_from(&(app.clone(), SpecVersion::default()));
+        rows.take_while(move |((owner, _), _)| owner == app)
+            .map(|((_, other), stored)| (*other, &**stored))
+            .filter(move |(other, _)| (*other < created) == (version < created))
     }
 
     fn is_known_as_unfinished(&self, app: &AppId, version: SpecVersion) -> bool {

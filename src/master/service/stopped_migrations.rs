@@ -13,7 +13,8 @@ use platformd_core::state::{AppChange, ClusterState};
 /// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
 ///
 /// # Errors
-/// If that migration was stopped before it had succeeded. The app need not be waiting for it any more, as after its rollback.
+/// If that migration was stopped before it had succeeded, and the request does not turn it off. The app need not be waiting
+/// for it any more, as after its rollback.
 pub(super) fn check(
     access: &Access,
     state: &ClusterState,
@@ -41,10 +42,14 @@ pub(super) fn check(
             if authorization::app(access, state, id).is_err() {
                 continue;
             }
-            if state.is_unfinished_migration(id) {
+            let is_changed = stopped.spec.diff(&migration.spec) == SpecChange::Replace;
+            // A definition without `instances` keeps it stopped, whether its author knows that or not.
+            let is_turned_off =
+                is_changed && edits.iter().any(|(other, edit)| other == id && matches!(edit, Edit::Put(_)));
+            if state.is_unfinished_migration(id) && !is_turned_off {
                 return Err(refusal(state, app, id));
             }
-            if stopped.spec.diff(&migration.spec) == SpecChange::Replace {
+            if is_changed {
                 warnings.push((
                     app.clone(),
                     format!("{app} starts without its migration {id}, which is stopped"),

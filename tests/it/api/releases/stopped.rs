@@ -5,6 +5,7 @@ use super::outcomes::define_in_json;
 use super::*;
 
 const UNRESTORABLE: &str = "its migration /shop/migrate has not succeeded";
+const WITHOUT_MIGRATION: &str = "/shop/web starts without its migration /shop/migrate";
 
 impl Shop {
     async fn deploy_json(&mut self, tag: u32) {
@@ -126,6 +127,36 @@ async fn migration_that_has_failed_since_is_no_longer_turned_off() {
     shop.define_pair(2, 0, 3);
     shop.expect("deploy shop.json -d", &[REFUSAL]).await;
     assert_eq!(shop.spec("web").cmd.as_deref(), Some("web 2"));
+
+    shop.define_pair(3, 0, 3);
+    shop.change("deploy shop.json", &[WITHOUT_MIGRATION]).await;
+    assert_eq!(shop.started("web").len(), 1);
+}
+
+#[tokio::test]
+async fn migration_that_was_rolled_back_can_be_turned_off() {
+    let mut shop = Shop::with_releases(&[1]).await;
+    shop.define_pair(2, 1, 2);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+    shop.define_pair(2, 0, 2);
+    shop.change("deploy shop.json", &[WITHOUT_MIGRATION]).await;
+    shop.define_pair(2, 0, 3);
+    shop.change("deploy shop.json", &[]).await;
+    assert_eq!(shop.spec("web").cmd.as_deref(), Some("web 3"));
+}
+
+#[tokio::test]
+async fn deleting_a_migration_does_not_change_which_releases_are_restorable() {
+    for (exit, end) in [(1, "exit 1"), (0, "exit 0")] {
+        let mut shop = Shop::with_releases(&[1, 0]).await;
+        shop.expect("start shop/migrate -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&[("migrate", exit)]), [1]);
+        shop.change("delete shop/migrate", &[]).await;
+        shop.change("rollback shop", &["restores release 1"]).await;
+        let text = shop.expect("rollback shop --to 2 -d", &[end]).await;
+        assert_eq!(text.contains("has not succeeded"), exit == 1, "{text}");
+    }
 }
 
 #[tokio::test]
