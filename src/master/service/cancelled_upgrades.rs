@@ -114,7 +114,10 @@ fn wait_for(
     if let Some((_, target)) = targets.iter_mut().find(|(other, _)| other == id) {
         if let Some((spec, is_upgraded)) = target {
             if spec.instances == 0 && state.awaited_migrations(app).any(|awaited| awaited == id) {
-                return Err(refusal(state, app, id));
+                let reason = describe_refusal(state, app, id);
+                return Err(ServiceError::Invalid(format!(
+                    "{reason}; to do without the migration, delete it"
+                )));
             }
             *is_upgraded = true;
         }
@@ -129,6 +132,10 @@ fn wait_for(
 }
 
 pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
+    ServiceError::Invalid(describe_refusal(state, app, migration))
+}
+
+fn describe_refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> String {
     let has_earlier =
         state.apps.get(app).is_some_and(|row| row.last_good.is_some()) && !state.is_last_good(app);
     let way_back =
@@ -137,7 +144,7 @@ pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> S
         Some(project) => format!("start both in order with 'platformd start {project}'"),
         None => state.advice_for_migration(Some(migration)).to_owned(),
     };
-    ServiceError::Invalid(format!(
+    format!(
         "this would start the new version of {app}, but its migration {migration} has not succeeded; {next}{way_back}"
-    ))
+    )
 }

@@ -10,7 +10,7 @@ use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
-/// Returns a warning for each new definition that starts while a changed migration of it stays stopped.
+/// Returns a warning for each new definition that starts while a changed or failed migration of it stays stopped.
 ///
 /// # Errors
 /// If that migration was stopped before it had succeeded, and the request does not turn it off. The app need not be waiting
@@ -49,7 +49,7 @@ pub(super) fn check(
             if state.is_unfinished_migration(id) && !is_turned_off {
                 return Err(refusal(state, app, id));
             }
-            if is_changed {
+            if is_changed || state.has_failed_last_run(id) {
                 warnings.push((
                     app.clone(),
                     format!("{app} starts without its migration {id}, which is stopped"),
