@@ -91,22 +91,31 @@ pub fn obstacle(state: &ClusterState, release: &Release) -> Option<String> {
     None
 }
 
-/// A release of stopped apps succeeds without running the migrations that it changes. Only one that is turned off, and that no
-/// app waits for, may stay so.
+/// A release of stopped apps succeeds without running the migrations that it changes.
 fn unfinished_migration<'a>(state: &ClusterState, release: &'a Release) -> Option<&'a AppId> {
-    let is_awaited = |migration: &AppId| {
-        release
-            .apps
-            .iter()
-            .any(|(app, version)| state.lacked_migrations(app, *version).contains_key(migration))
-    };
     release.changed.iter().find(|app| {
         release.apps.get(*app).is_some_and(|version| {
-            state.would_skip_run(app, *version)
-                && (state.migration_result(app, *version) != Some(MigrationResult::TurnedOff)
-                    || is_awaited(app))
+            state.would_skip_run(app, *version) && !does_without(state, release, app, *version)
         })
     })
+}
+
+/// Whether a release has turned off this version of a migration. A later start of it that has failed suggests otherwise,
+/// unless the release has started services without it.
+fn does_without(state: &ClusterState, release: &Release, migration: &AppId, version: SpecVersion) -> bool {
+    let stored = |app: &AppId| state.versions.get(&(app.clone(), *release.apps.get(app)?));
+    let is_awaited = release
+        .apps
+        .iter()
+        .any(|(app, version)| state.lacked_migrations(app, *version).contains_key(migration));
+    let has_started_dependents = || {
+        let mut changed = release.changed.iter().filter_map(stored);
+        changed.any(|it| !it.is_migration() && it.spec.instances > 0 && !it.spec.dependencies.is_empty())
+    };
+    !is_awaited
+        && stored(migration).is_some_and(|it| it.spec.instances == 0)
+        && (state.migration_result(migration, version) == Some(MigrationResult::TurnedOff)
+            || has_started_dependents())
 }
 
 /// Whether a later rollback went back to before `release`.
@@ -276,8 +285,9 @@ impl Rollback<'_> {
         let is_turned_off = spec.instances == 0 && state.is_restorable_only_stopped(app, version);
         if state.would_skip_migration(app, version) && !is_turned_off {
             let release = self.target.number;
+            let what = if source.is_migration() { "has" } else { "needs a migration that has" };
             let note = format!(
-                "{app} is not rolled back, since its version in release {release} needs, or is, a migration that has not succeeded"
+                "{app} is not rolled back, since its version in release {release} {what} not succeeded"
             );
             return self.notes.extend((!is_same).then(|| (app.clone(), note)));
         }

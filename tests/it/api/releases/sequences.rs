@@ -463,8 +463,7 @@ impl Sequence {
                 let image = version.unwrap().1.spec.image().unwrap();
                 let is_changed = release["changed"].as_array().unwrap().contains(&json!(app));
                 let is_running = self.shop.cluster.state.has_running_migration(&app);
-                if is_changed && !is_running && self.failed.contains(image) && !self.succeeded.contains(image)
-                {
+                if is_changed && !is_running && self.failed.contains(image) && !self.may_do_without(image) {
                     return Err(format!(
                         "release {} is restorable, but {image} has only failed",
                         release["number"]

@@ -147,9 +147,48 @@ async fn migration_that_was_rolled_back_can_be_turned_off() {
 }
 
 #[tokio::test]
+async fn release_that_has_run_without_its_migration_stays_restorable_if_that_fails_later() {
+    let mut shop = Shop::with_releases(&[1, 0]).await;
+    shop.expect("start shop/migrate -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+    shop.define_pair(3, 0, 3);
+    shop.change("deploy shop.json", &[]).await;
+    shop.change("rollback shop", &["restores release 2"]).await;
+    assert_eq!(shop.migration(), ("migrate 2".to_owned(), 0));
+    assert_eq!(shop.spec("web").cmd.as_deref(), Some("web 2"));
+}
+
+#[tokio::test]
+async fn warns_if_a_service_starts_while_its_migration_is_stopped_after_a_failed_release() {
+    let mut shop = Shop::with_releases(&[1]).await;
+    shop.define_pair(2, 1, 2);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+    shop.change("stop shop/migrate", &[]).await;
+    shop.change("update shop/web -e TAG=2", &[WITHOUT_MIGRATION]).await;
+}
+
+#[tokio::test]
+async fn refusal_says_how_to_do_without_a_migration_that_a_service_waits_for() {
+    let mut shop = Shop::with_releases(&[1]).await;
+    shop.change("stop shop", &[]).await;
+    shop.define_pair(2, 0, 2);
+    shop.change("deploy shop.json", &[]).await;
+    let web = json!({"id": "web", "cmd": "web 2", "instances": 1, "dependencies": ["migrate"]});
+    let migration = json!({"id": "migrate", "cmd": "migrate 3", "instances": 0, "completion": "required"});
+    shop.write("shop.json", &json!({"id": "/shop", "apps": [migration, web]}).to_string());
+    shop.expect("deploy shop.json -d", &[REFUSAL, "to do without the migration, delete it"]).await;
+    shop.change("delete shop/migrate", &[]).await;
+    shop.change("deploy shop.json", &[]).await;
+    assert_eq!(shop.started("web").len(), 1);
+}
+
+#[tokio::test]
 async fn deleting_a_migration_does_not_change_which_releases_are_restorable() {
     for (exit, end) in [(1, "exit 1"), (0, "exit 0")] {
-        let mut shop = Shop::with_releases(&[1, 0]).await;
+        let mut shop = Shop::with_releases(&[1]).await;
+        shop.define_pair(2, 0, 1);
+        shop.change("deploy shop.json", &[]).await;
         shop.expect("start shop/migrate -d", &["exit 0"]).await;
         assert_eq!(shop.run_with(&[("migrate", exit)]), [1]);
         shop.change("delete shop/migrate", &[]).await;
