@@ -82,7 +82,7 @@ pub(super) async fn confirm_interruption(
     });
     match (&warning, question) {
         (Some(warning), question) => {
-            confirm(&format!("{warning}. {}", question.as_deref().unwrap_or("Go on?")))?
+            confirm(&format!("{warning}. {}", question.as_deref().unwrap_or("Go on?")))?;
         }
         (None, Some(question)) => confirm(&question)?,
         (None, None) => {}
