@@ -146,6 +146,8 @@ fn repeats_on_next_master_only_what_is_safe() {
     run("rebalance --stop", &failing.url).fails(1, "may or may not have happened");
     assert_eq!((failing.take("DELETE", "host").len(), good.take("DELETE", "host").len()), (1, 0));
 
+    // Only the change fails, so that the command has not moved on to the next master before it.
+    let failing = Recorder::start(|head| head.starts_with("GET").then_some(200));
     run("restart web.instance-00000000-0000-0000-0000-000000000001._app.1 --detach", &failing.url).ok();
     let keys = failing.take("POST", "idempotency-key");
     assert!(keys.len() == 1 && keys != ["none"], "{keys:?}");
