@@ -61,3 +61,26 @@ async fn progress_of_another_scope_is_refused() {
     let change = json!({"app": "/shopping/web", "deployment": "d", "version": "2020-01-01T00:00:00.000Z"});
     expect_code(shop.post("/v1/progress", json!({"changes": [change]})).await, 403, "outside_scope");
 }
+
+#[tokio::test]
+async fn running_migration_is_named_only_within_the_scope() {
+    let ann = Client::admin();
+    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
+    let volumes = json!([{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]);
+    ann.run(with(container("/shop/data/db"), "/container/volumes", volumes)).await;
+    let migration = with(container("/shop/migrate"), "/completion", json!("required"));
+    ann.run(with(migration, "/dependencies", json!(["/shop/data/db"]))).await;
+    for (name, scope, expected) in
+        [("all", "/shop", json!("/shop/migrate")), ("data", "/shop/data", Value::Null)]
+    {
+        let viewer = ann.client(name, "viewer", Some(scope)).await;
+        for uri in ["/v1/app-data", "/v1/app-data?app=/shop/data/db"] {
+            let db = &viewer.get(uri).await.expect_status(200).json()["apps"][0];
+            assert_eq!(
+                (&db["app"], &db["runningMigration"]),
+                (&json!("/shop/data/db"), &expected),
+                "{scope} {uri}"
+            );
+        }
+    }
+}
