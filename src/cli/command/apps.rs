@@ -171,7 +171,7 @@ pub enum AppCommand {
         app: String,
         /// Desired number of instances
         instances: u32,
-        /// Do not ask before stopping instances with volumes, or before several share one
+        /// Do not ask before stopping a migration or instances with volumes, or before several share one
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -189,12 +189,18 @@ pub enum AppCommand {
         flags: autoscale::AutoscaleFlags,
     },
     /// Replace all instances of apps or projects step by step, or one instance by its id
-    Restart(AppsFlags),
+    Restart {
+        #[command(flatten)]
+        flags: AppsFlags,
+        /// Do not ask before interrupting a migration, or the database that it works on
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Stop apps or projects without deleting them: scale them to 0
     Stop {
         #[command(flatten)]
         flags: AppsFlags,
-        /// Do not ask before stopping a group, several apps, or apps with persistent volumes
+        /// Do not ask before stopping a group, several apps, a running migration, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
     },
@@ -271,7 +277,7 @@ pub enum AppCommand {
         /// Delete their persistent volumes at once, instead of after the agents' --volume-retention
         #[arg(long)]
         purge: bool,
-        /// Do not ask before deleting a group, several apps, or apps with persistent volumes
+        /// Do not ask before deleting a group, several apps, a running migration, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -356,9 +362,9 @@ pub(crate) fn run(
         AppCommand::Scale { master, app, instances, yes, force, follow } => Box::pin(async move {
             changes::scale(&master.connect()?, &app, instances, force.force, yes, &follow).await
         }),
-        AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
-            Box::pin(async move { changes::restart(&master.connect()?, &apps, force.force, &follow).await })
-        }
+        AppCommand::Restart { flags: AppsFlags { master, apps, force, follow }, yes } => Box::pin(
+            async move { changes::restart(&master.connect()?, &apps, force.force, yes, &follow).await },
+        ),
         AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
             Box::pin(async move { changes::stop(&master.connect()?, &apps, force.force, yes, &follow).await })
         }

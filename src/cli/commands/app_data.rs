@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::volumes::{name_volumes, purge};
 use crate::client::http::{MasterClient, get_optional};
-use crate::client::marathon::App;
+use crate::client::marathon::{App, Completion};
 use crate::output::print_note;
 use crate::output::screen::confirm;
 use crate::output::table::count_of;
@@ -27,13 +27,22 @@ async fn get(master: &MasterClient, apps: BTreeSet<&str>) -> Result<Option<Vec<A
     Ok(list.map(|list| list.apps.into_iter().filter(|it| apps.contains(it.app.as_str())).collect()))
 }
 
+/// Empty if the master cannot say.
+pub(super) async fn of_ids(master: &MasterClient, apps: BTreeSet<&str>) -> Vec<AppDataInfo> {
+    get(master, apps).await.ok().flatten().unwrap_or_default()
+}
+
 /// Those of `apps` that keep data in a volume. Empty if the master cannot say.
 pub(crate) async fn with_volumes(master: &MasterClient, apps: BTreeSet<&str>) -> BTreeSet<String> {
-    let data = get(master, apps).await.ok().flatten().unwrap_or_default();
+    let data = of_ids(master, apps).await;
     data.iter().filter(|it| it.kind.is_volume()).map(|it| it.app.to_string()).collect()
 }
 
-async fn of_apps(master: &MasterClient, apps: &[(AppId, App)]) -> Result<Vec<AppDataInfo>, ExitError> {
+/// Fails with the oldest masters, which cannot list volumes.
+pub(super) async fn of_apps(
+    master: &MasterClient,
+    apps: &[(AppId, App)],
+) -> Result<Vec<AppDataInfo>, ExitError> {
     match get(master, apps.iter().map(|(id, _)| id.as_str()).collect()).await? {
         Some(data) => Ok(data),
         None => old_masters::data_of_apps(master, apps).await,
@@ -59,59 +68,49 @@ pub fn announce_move(data: &[AppDataInfo]) {
     warn(data, |it| it.warnings.on_move.clone());
 }
 
-pub(super) async fn announce_restart(master: &MasterClient, apps: BTreeSet<&str>) {
-    let data = get(master, apps).await.ok().flatten().unwrap_or_default();
-    warn(&data, |it| it.warnings.on_restart.clone().filter(|_| it.running > 0));
+pub(super) fn announce_restart(data: &[AppDataInfo]) {
+    warn(data, |it| it.warnings.on_restart.clone().filter(|_| it.running > 0));
 }
 
-/// Asks on a terminal before one of `apps` goes down under a running migration, and otherwise only if there is a
-/// `question`. Returns the warning.
-pub(super) async fn confirm_interruption(
-    master: &MasterClient,
-    apps: BTreeSet<&str>,
-    question: Option<String>,
-) -> Result<Option<String>, ExitError> {
-    let data = get(master, apps.clone()).await.ok().flatten().unwrap_or_default();
-    let warning = data.iter().find_map(|it| {
-        let migration = it.running_migration.as_ref()?;
-        Some(if apps.contains(migration.as_str()) {
-            format!("The migration {migration} is running, and would be stopped before it has finished")
-        } else {
-            AppDataInfo::describe_interruption(&it.app, migration)
-        })
-    });
-    match (&warning, question) {
-        (Some(warning), question) => {
-            confirm(&format!("{warning}. {}", question.as_deref().unwrap_or("Go on?")))?;
-        }
-        (None, Some(question)) => confirm(&question)?,
-        (None, None) => {}
+/// What it would do to a running migration if `apps`, which have `data`, went down now.
+pub(super) fn interruption(apps: &[(AppId, App)], data: &[AppDataInfo]) -> Option<String> {
+    let is_running_migration =
+        |app: &App| app.completion == Some(Completion::Required) && app.tasks_running > 0;
+    if let Some((migration, _)) = apps.iter().find(|(_, app)| is_running_migration(app)) {
+        return Some(format!(
+            "The migration {migration} is running, and would be stopped before it has finished"
+        ));
     }
-    Ok(warning)
+    data.iter()
+        .find_map(|it| Some(AppDataInfo::describe_interruption(&it.app, it.running_migration.as_ref()?)))
+}
+
+/// Asks on a terminal if there is an `interruption` or a `question`. The user answers once for both.
+pub(super) fn confirm_interruption(
+    interruption: Option<&str>,
+    question: Option<&str>,
+) -> Result<(), ExitError> {
+    match interruption {
+        Some(interruption) => confirm(&format!("{interruption}. {}", question.unwrap_or("Go on?"))),
+        None => question.map_or(Ok(()), confirm),
+    }
 }
 
 /// Asks on a terminal before several instances share a volume. Elsewhere, the response to the change has the warning.
-pub(super) async fn confirm_scale_up(
-    master: &MasterClient,
-    app: &AppId,
-    instances: u32,
-) -> Result<(), ExitError> {
+pub(super) fn confirm_scale_up(data: &[AppDataInfo], instances: u32) -> Result<(), ExitError> {
     if instances > 1
-        && let Ok(Some(data)) = get(master, [app.as_str()].into()).await
         && let Some(data) = data.first().filter(|it| it.kind.is_volume())
         && let Some(warning) = &data.warnings.on_scale_up
     {
-        return confirm(&format!("{app}: {warning}. Allow {instances} instances?"));
+        return confirm(&format!("{}: {warning}. Allow {instances} instances?", data.app));
     }
     Ok(())
 }
 
 /// Names the data that goes out of use if apps scale to `instances`. Returns whether a volume is among it.
-pub(super) async fn announce_scaling(master: &MasterClient, apps: &[(AppId, App)], instances: u32) -> bool {
+pub(super) fn announce_scaling(data: &[AppDataInfo], instances: u32) -> bool {
     let stopped = |it: &AppDataInfo| (it.running as u64).saturating_sub(instances.into());
-    // The oldest masters cannot list volumes, and keep them as well.
-    let mut data = of_apps(master, apps).await.unwrap_or_default();
-    data.retain(|it| stopped(it) > 0);
+    let mut data: Vec<AppDataInfo> = data.iter().filter(|it| stopped(it) > 0).cloned().collect();
     announce_move(&data);
     data.retain(|it| !it.volumes.is_empty());
     for app in &data {
@@ -130,11 +129,11 @@ pub(super) async fn announce_scaling(master: &MasterClient, apps: &[(AppId, App)
 /// volume, and those to purge afterwards.
 pub(super) async fn announce_deletion(
     master: &MasterClient,
-    apps: &[(AppId, App)],
+    data: Result<Vec<AppDataInfo>, ExitError>,
     deleted_projects: &BTreeSet<AppId>,
     is_purge: bool,
 ) -> Result<(bool, Vec<VolumeInfo>), ExitError> {
-    let data = match of_apps(master, apps).await {
+    let data = match data {
         Ok(data) => data,
         Err(error) if is_purge => return Err(error),
         Err(_) => {

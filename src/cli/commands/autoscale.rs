@@ -84,7 +84,8 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
         Some(app) if flags.off || request.is_some() => {
             master.announce();
             if let Some(max) = flags.max.filter(|_| !flags.yes) {
-                super::app_data::confirm_scale_up(master, app, max).await?;
+                let data = super::app_data::of_ids(master, [app.as_str()].into()).await;
+                super::app_data::confirm_scale_up(&data, max)?;
             }
             let method = if flags.off { Method::DELETE } else { Method::PUT };
             let body = request.as_ref().map(Json::of);

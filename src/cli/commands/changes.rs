@@ -37,13 +37,14 @@ pub(crate) async fn scale(
     if let Some(group) = groups.first() {
         return Err(not_found(master, &group.id).await);
     }
-    let has_data = app_data::announce_scaling(master, &apps, instances).await;
+    let data = app_data::of_apps(master, &apps).await.unwrap_or_default();
+    let has_data = app_data::announce_scaling(&data, instances);
     master.announce();
-    if let Some((app, _)) = apps.first().filter(|_| !is_confirmed) {
+    if !is_confirmed {
         let question = question_for(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data);
-        let stopped = (instances == 0).then_some(app.as_str());
-        app_data::confirm_interruption(master, stopped.into_iter().collect(), question).await?;
-        app_data::confirm_scale_up(master, app, instances).await?;
+        let interruption = app_data::interruption(&apps, &data).filter(|_| instances == 0);
+        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
+        app_data::confirm_scale_up(&data, instances)?;
     }
     let requests =
         apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", instances)))).collect();
@@ -58,11 +59,14 @@ pub(crate) async fn stop(
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let targets = find_each(master, names).await?;
-    let has_data = app_data::announce_scaling(master, &targets.all_apps(), 0).await;
+    let all_apps = targets.all_apps();
+    let data = app_data::of_apps(master, &all_apps).await.unwrap_or_default();
+    let has_data = app_data::announce_scaling(&data, 0);
     master.announce();
     if !is_confirmed {
-        app_data::confirm_interruption(master, targets.ids(), targets.question("Stop", names, has_data))
-            .await?;
+        let interruption = app_data::interruption(&all_apps, &data);
+        let question = targets.question("Stop", names, has_data);
+        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
     }
     let requests =
         targets.apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", 0)))).collect();
@@ -118,16 +122,21 @@ pub(crate) async fn restart(
     master: &MasterClient,
     names: &[String],
     force: bool,
+    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     if let [name] = names
         && let Source::Task(task) = logs::find(master, name).await?
     {
-        return restart_instance(master, name, &task).await;
+        return restart_instance(master, name, &task, is_confirmed).await;
     }
     let targets = find_each(master, names).await?;
-    app_data::announce_restart(master, targets.ids()).await;
-    app_data::confirm_interruption(master, targets.ids(), None).await?;
+    let all_apps = targets.all_apps();
+    let data = app_data::of_ids(master, all_apps.iter().map(|(id, _)| id.as_str()).collect()).await;
+    app_data::announce_restart(&data);
+    if !is_confirmed {
+        app_data::confirm_interruption(app_data::interruption(&all_apps, &data).as_deref(), None)?;
+    }
     let Targets { apps, groups } = targets;
     for (id, _) in apps.iter().filter(|(_, app)| app.is_stopped()) {
         print_note(&format!("{id} is stopped; 'platformd start {id}' starts it"));
@@ -141,10 +150,23 @@ pub(crate) async fn restart(
 }
 
 /// Kills a task, so that it is replaced. There is no deployment to wait for.
-async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Result<(), ExitError> {
-    let owner = TaskId::new(task).app();
-    let warning =
-        app_data::confirm_interruption(master, owner.iter().map(AppId::as_str).collect(), None).await?;
+async fn restart_instance(
+    master: &MasterClient,
+    name: &str,
+    task: &str,
+    is_confirmed: bool,
+) -> Result<(), ExitError> {
+    let mut owner = Vec::new();
+    if let Some(id) = TaskId::new(task).app()
+        && let Some(OneApp { app }) = get_optional(master, &api_path(&id)).await?
+    {
+        owner.push((id, app));
+    }
+    let data = app_data::of_ids(master, owner.iter().map(|(id, _)| id.as_str()).collect()).await;
+    let interruption = app_data::interruption(&owner, &data);
+    if !is_confirmed {
+        app_data::confirm_interruption(interruption.as_deref(), None)?;
+    }
     let body = Some(Json::field("ids", [task]));
     // A retry cannot kill the replacement, which has another task id.
     let response = send_change(master, Method::POST, "/v2/tasks/delete", body).await?;
@@ -155,8 +177,9 @@ async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Resu
         }
         return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
     };
-    app_data::announce_restart(master, [app.as_str()].into()).await;
-    if let Some(warning) = warning {
+    app_data::announce_restart(&data);
+    // Unlike the answer to a deployment, that of a kill has no warnings.
+    if let Some(warning) = app_data::interruption(&[], &data) {
         print_note(&warning);
     }
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
@@ -175,15 +198,17 @@ pub(crate) async fn delete(
     }
     let targets = find_each(master, names).await?;
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
-    let (has_data, mut to_purge) =
-        app_data::announce_deletion(master, &targets.all_apps(), &projects, is_purge).await?;
+    let all_apps = targets.all_apps();
+    let data = app_data::of_apps(master, &all_apps).await;
+    let interruption = app_data::interruption(&all_apps, data.as_deref().unwrap_or_default());
+    let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
     volumes::announce_unpurged(master, &to_purge).await?;
     let secrets = group::compose_secrets(master, &projects).await?;
     master.announce();
     if !is_confirmed {
-        app_data::confirm_interruption(master, targets.ids(), targets.question("Delete", names, has_data))
-            .await?;
+        let question = targets.question("Delete", names, has_data);
+        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
     }
     let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
@@ -225,11 +250,6 @@ impl Targets {
         }
         let apps = self.apps.iter().map(|(id, _)| id.to_string());
         Some(format!("{action} {}?", join(apps.chain(self.groups.iter().map(group::describe)), ", and ")))
-    }
-
-    fn ids(&self) -> BTreeSet<&str> {
-        let members = self.groups.iter().flat_map(|group| &group.members).map(|(id, _)| id);
-        self.apps.iter().map(|(id, _)| id).chain(members).map(AppId::as_str).collect()
     }
 }
 

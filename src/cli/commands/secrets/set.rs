@@ -11,7 +11,7 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 
 use super::{decode, parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
-use crate::commands::app_data::{self, announce_restart};
+use crate::commands::app_data;
 use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
 use crate::output::table::join;
@@ -68,7 +68,7 @@ pub(super) async fn set(
         results.iter().any(|it| it.name == name && matches!(it.result, SecretResultKind::Changed))
     };
     let restarted = before.iter().filter(|secret| is_changed(&secret.name)).flat_map(|secret| &secret.apps);
-    announce_restart(master, restarted.map(String::as_str).collect()).await;
+    app_data::announce_restart(&app_data::of_ids(master, restarted.map(String::as_str).collect()).await);
     report(&results, &before)
 }
 

@@ -310,13 +310,36 @@ async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migrat
             let text = shop.expect(&format!("tty {line} -d"), &[WARNING, "exit 1"]).await;
             assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
         }
-        for line in ["stop shop --force", "restart shop --force", "delete shop"] {
-            let parts = ["/shop/migrate is running, and would be stopped", "[y/N]", "exit 1"];
-            shop.expect(&format!("tty {line} -d"), &parts).await;
-            assert_eq!(shop.cluster.state.index, before);
-        }
     }
     shop.expect(&format!("restart {db}"), &[WARNING, "exit 0"]).await;
+}
+
+#[tokio::test]
+async fn asks_on_a_terminal_before_a_running_migration_is_stopped() {
+    const QUESTION: &str = "/shop/migrate is running, and would be stopped";
+    if !has_programs(&["script"]) {
+        return;
+    }
+    for line in [
+        "stop shop --force",
+        "restart shop --force",
+        "delete shop",
+        "stop shop/migrate --force",
+        "scale shop/migrate 0 --force",
+        "restart shop/migrate --force",
+        "restart TASK",
+        "delete shop/migrate",
+    ] {
+        let mut shop = migrating_shop("").await;
+        let (task, before) = (shop.live("migrate").remove(0).task.unwrap().id, shop.cluster.state.index);
+        let line = line.replace("TASK", task.as_str());
+        shop.expect(&format!("tty {line} -d"), &[QUESTION, "[y/N]", "exit 1"]).await;
+        assert_eq!(shop.cluster.state.index, before, "{line}");
+        shop.expect(&format!("tty {line} -d --yes"), &["exit 0"]).await;
+        assert_ne!(shop.cluster.state.index, before, "{line}");
+    }
+    let mut shop = Shop::released().await;
+    shop.expect("tty restart shop/migrate -d", &["exit 0"]).await;
 }
 
 #[tokio::test]
