@@ -118,11 +118,13 @@ fn exits_with_1_when_master_cannot_write() {
 fn handles_term_signal_during_startup() {
     let dir = tempfile::tempdir().unwrap();
     let of = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    // At the default address, the agent would join a `platformd dev` that runs on this machine.
+    let no_master = free_addresses(1).remove(0);
     let any = |role: &str| {
         let arguments = [role, "--data-dir", &of(role), "--http", "127.0.0.1:0"].map(str::to_owned).to_vec();
         let more: &[&str] = match role {
             "master" => &["--cluster", "127.0.0.1:0"],
-            "agent" => &["--runtime", "process"],
+            "agent" => &["--runtime", "process", "--masters", &no_master],
             _ => &["--cluster", "127.0.0.1:0", "--runtime", "process"],
         };
         [arguments, more.iter().map(|argument| (*argument).to_owned()).collect()].concat()
