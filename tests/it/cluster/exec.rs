@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::process::{Output, Stdio};
+use std::sync::mpsc;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use serde_json::json;
 
-use super::harness::{Cluster, apply};
+use super::harness::{Cluster, DEADLINE, apply};
 use crate::spawned::platformd;
 
 /// Runs `platformd exec` with this input.
@@ -82,12 +83,18 @@ fn passes_terminal_and_its_size_to_command() {
     drop(command);
 
     let mut screen = File::from(terminal.try_clone().unwrap());
+    let (sender, output) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut bytes = [0; 1024];
+        while let Ok(size @ 1..) = screen.read(&mut bytes)
+            && sender.send(String::from_utf8_lossy(&bytes[..size]).into_owned()).is_ok()
+        {}
+    });
     let mut shown = String::new();
     let mut wait_for = |part: &str| {
         while !shown.contains(part) {
-            let mut bytes = [0; 1024];
-            let size = screen.read(&mut bytes).unwrap();
-            shown.push_str(&String::from_utf8_lossy(&bytes[..size]));
+            let more = output.recv_timeout(DEADLINE);
+            shown += &more.unwrap_or_else(|_| panic!("{part:?} is missing in {shown:?}"));
         }
     };
     let mut keyboard = File::from(terminal.try_clone().unwrap());
