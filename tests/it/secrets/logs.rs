@@ -128,12 +128,15 @@ fn deploy_quotes_no_secret_of_an_unhealthy_task() {
     cluster.set("/shop/db", MARKED);
     let check = json!({
         "protocol": "COMMAND", "command": {"value": "false"}, "gracePeriodSeconds": 0, "intervalSeconds": 2,
-        "timeoutSeconds": 1, "maxConsecutiveFailures": 3,
+        "timeoutSeconds": 1, "maxConsecutiveFailures": 0,
     });
     let app = json!({
         "id": "/shop/web", "cmd": "echo \"cannot log in with $DB\"; sleep 600", "healthChecks": [check],
         "cpus": 0.1, "mem": 32, "secrets": {"db": {"source": "/shop/db"}}, "env": {"DB": {"secret": "db"}},
     });
     cluster.write_private("web.json", &app.to_string());
-    cluster.expect("deploy web.json", 6, "cannot log in with ***");
+    // The check never stops the task, so the command quotes one that is still running.
+    let deploy = Process::start(&["deploy", &cluster.file("web.json"), "--url", &cluster.api]);
+    deploy.wait_for_text("cannot log in with ***");
+    assert_unmarked("the output of deploy", deploy.text().as_bytes());
 }
