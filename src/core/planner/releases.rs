@@ -202,6 +202,7 @@ pub fn plan_rollback<'a>(
     for app in added.into_iter().filter(|app| !target.apps.contains_key(*app)) {
         rollback.remove(state, app);
     }
+    rollback.note_turned_off_migrations(state);
     Ok(rollback)
 }
 
@@ -298,6 +299,26 @@ impl Rollback<'_> {
         let is_unfinished = self.target.apps.get(app) == Some(&version) && state.has_outdated_instances(app);
         if !is_same || is_unfinished || state.app_deployments(app).next().is_some() {
             self.edits.push((app.clone(), Edit::Restore { spec: Box::new(spec), version }));
+        }
+    }
+
+    /// Repeats the warning that a service got when the release started it without its migration.
+    fn note_turned_off_migrations(&mut self, state: &ClusterState) {
+        let release = self.target;
+        for (app, edit) in &self.edits {
+            let Edit::Restore { spec, .. } = edit else { continue };
+            let is_upgraded = state.current(app).is_none_or(|it| spec.diff(&it.spec) == SpecChange::Replace);
+            if spec.instances == 0 || spec.is_migration() || !is_upgraded {
+                continue;
+            }
+            for AppVersion { app: id, .. } in state.migrations_before(app, spec) {
+                if release.apps.get(id).is_some_and(|version| state.would_skip_run(id, *version)) {
+                    let number = release.number;
+                    let note =
+                        format!("{app} starts without its migration {id}, as it did in release {number}");
+                    self.notes.push((app.clone(), note));
+                }
+            }
         }
     }
 

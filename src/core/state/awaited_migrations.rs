@@ -51,6 +51,11 @@ impl ClusterState {
         if self.apps.get(app).is_some_and(|row| self.has_worked(row, spec)) {
             return Vec::new();
         }
+        self.migrations_before(app, spec)
+    }
+
+    /// The migrations that `spec` depends on, also through other apps.
+    pub fn migrations_before(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         let (mut needed, mut visited): (BTreeSet<&AppId>, BTreeSet<(&String, bool)>) = Default::default();
         let mut next = vec![(app, spec)];
         while let Some((dependent, spec)) = next.pop() {

@@ -92,6 +92,17 @@ async fn rollback_does_not_show_a_migration_as_finished_that_was_turned_off() {
 }
 
 #[tokio::test]
+async fn rollback_warns_of_a_service_that_has_run_without_its_migration() {
+    for instances in [[1, 0, 1], [1, 0, 0], [1, 1, 0]] {
+        let mut shop = Shop::with_releases(&instances).await;
+        for flag in ["--dry-run", "-d"] {
+            let text = shop.expect(&format!("rollback shop --to 2 {flag}"), &["exit 0"]).await;
+            assert_eq!(text.contains(WITHOUT_MIGRATION), instances[1] == 0, "{instances:?}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn rollback_turns_a_migration_off_again_unless_a_later_one_has_finished() {
     for (instances, command) in [(0, "rollback shop"), (1, "rollback shop"), (0, "rollback shop/migrate")] {
         let mut shop = Shop::with_releases(&[1, 0]).await;
