@@ -14,8 +14,8 @@ pub type TargetApp = Option<(RunSpec, bool)>;
 /// Plans the changes in `target` and `groups`.
 ///
 /// Removed apps stop first. The next step starts new apps; it has no effect, but clients of Marathon expect it.
-/// New and changed apps follow in the order of their dependencies. If all of them are in projects and get no instances, the
-/// order is reversed, so that an app stops before those that it needs.
+/// New and changed apps follow in the order of their dependencies. If all of them get no instances, and are in projects or
+/// include a running migration, the order is reversed, so that an app stops before those that it needs.
 pub fn plan_deployment(
     state: &ClusterState,
     target: &[(AppId, TargetApp)],
@@ -41,10 +41,11 @@ pub fn plan_deployment(
         }
     }
     take_over_waiting(state, &target, &removed, &mut changes);
+    let new_spec = |app: &AppId| Some(&target.apps.get(app)?.as_ref()?.0);
+    let is_in_project = |app: &&AppId| new_spec(app).is_some_and(|spec| spec.name_in_project(app).is_some());
     let is_stop = starts.is_empty()
-        && changes
-            .keys()
-            .all(|app| matches!(target.apps.get(app), Some(Some((spec, _))) if spec.instances == 0 && spec.name_in_project(app).is_some()));
+        && changes.keys().all(|app| new_spec(app).is_some_and(|spec| spec.instances == 0))
+        && (changes.keys().all(is_in_project) || changes.keys().any(|app| state.has_running_migration(app)));
     let mut layers = layers(&target.dependencies())?;
     if is_stop {
         layers.reverse();
