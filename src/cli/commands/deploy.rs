@@ -51,7 +51,7 @@ pub struct DeployFlags {
     /// Note for the list of releases
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// Do not ask before a port loses its protection, or a secret of a service with data changes
+    /// Do not ask before a port loses its protection, a secret of a service with data changes, or a running migration is stopped
     #[arg(short, long)]
     yes: bool,
     /// Name of the project and its group, such as shop or team/shop [default: as in Compose]

@@ -108,7 +108,12 @@ pub fn confirm(question: &str) -> Result<(), ExitError> {
 pub(crate) fn confirm_despite_pipe(question: &str) -> Result<(), ExitError> {
     let is_watched = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
     let terminal = is_watched.then(|| std::fs::File::open("/dev/tty").ok()).flatten();
-    terminal.map_or(Ok(()), |terminal| ask(question, std::io::BufReader::new(terminal)))
+    match terminal {
+        Some(terminal) => ask(question, std::io::BufReader::new(terminal)),
+        // A command of `su -c` has the terminal as its input, but no /dev/tty.
+        None if is_watched => confirm(question),
+        None => Ok(()),
+    }
 }
 
 fn ask(question: &str, mut input: impl std::io::BufRead) -> Result<(), ExitError> {
