@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::definitions::full_json;
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
 };
@@ -15,7 +16,7 @@ use platformd_core::domain::{
     Access, ActionKind, AppId, AppVersion, GroupSettings, Object, RunSpec, SpecVersion,
 };
 use platformd_core::state::{ClusterState, InstanceRow, Release, ReleaseOutcome};
-use platformd_master::service::{Preview, StartedDeployment, describe_abort, port_warnings, release_info};
+use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
 
 /// Maximum number of listed fields per app.
 const FIELDS_MAX: usize = 100;
@@ -44,14 +45,19 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
 /// The migrations that a deployment would stop although no deadline may.
 pub(crate) fn migrations_to_abort(state: &ClusterState, preview: &Preview) -> Vec<String> {
     let is_protected = |app: &&AppId| protected_runs(state, app).next().is_some();
-    replaced_apps(preview).filter(is_protected).map(describe_abort).take(DANGERS_MAX).collect()
+    replaced_apps(preview).filter(is_protected).map(AppDataInfo::describe_abort).take(DANGERS_MAX).collect()
 }
 
 /// As [`migrations_to_abort`], right after the start of the deployment.
 pub(crate) fn aborted_migrations(state: &ClusterState, started: &StartedDeployment) -> Vec<String> {
     let changes = state.find_deployment(&started.deployment).into_iter().flat_map(|row| &row.changes);
     let is_aborted = |app: &&AppId| protected_runs(state, app).any(|row| state.is_outdated(row));
-    changes.map(|change| &change.app).filter(is_aborted).map(describe_abort).take(DANGERS_MAX).collect()
+    changes
+        .map(|change| &change.app)
+        .filter(is_aborted)
+        .map(AppDataInfo::describe_abort)
+        .take(DANGERS_MAX)
+        .collect()
 }
 
 fn protected_runs<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<Item = &'a InstanceRow> {
@@ -70,7 +76,7 @@ pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &
         state.current(app).is_some_and(AppVersion::is_migration)
             && state.app_instances(app).any(InstanceRow::is_live)
     };
-    let aborted = replaced_apps(preview).filter(is_migrating).map(describe_abort);
+    let aborted = replaced_apps(preview).filter(is_migrating).map(AppDataInfo::describe_abort);
 
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());

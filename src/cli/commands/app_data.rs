@@ -72,13 +72,16 @@ pub(super) fn announce_restart(data: &[AppDataInfo]) {
     warn(data, |it| it.warnings.on_restart.clone().filter(|_| it.running > 0));
 }
 
+pub(super) fn running_migration(apps: &[(AppId, App)]) -> Option<&AppId> {
+    let is_running = |app: &App| app.completion == Some(Completion::Required) && app.tasks_running > 0;
+    apps.iter().find(|(_, app)| is_running(app)).map(|(id, _)| id)
+}
+
 /// What it would do to a running migration if `apps`, which have `data`, went down now.
 pub(super) fn interruption(apps: &[(AppId, App)], data: &[AppDataInfo]) -> Option<String> {
-    let is_running_migration =
-        |app: &App| app.completion == Some(Completion::Required) && app.tasks_running > 0;
-    if let Some((migration, _)) = apps.iter().find(|(_, app)| is_running_migration(app)) {
+    if let Some(migration) = running_migration(apps) {
         return Some(format!(
-            "The migration {migration} is running, and would be stopped before it has finished"
+            "The migration {migration} is running, and would be interrupted before it has finished"
         ));
     }
     data.iter()

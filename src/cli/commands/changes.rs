@@ -19,6 +19,7 @@ use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code};
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::domain::{AppId, TaskId};
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
@@ -179,7 +180,8 @@ async fn restart_instance(
     };
     app_data::announce_restart(&data);
     // Unlike the answer to a deployment, that of a kill has no warnings.
-    if let Some(warning) = app_data::interruption(&[], &data) {
+    let abort = app_data::running_migration(&owner).map(AppDataInfo::describe_abort);
+    if let Some(warning) = abort.or(interruption) {
         print_note(&warning);
     }
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
@@ -200,7 +202,12 @@ pub(crate) async fn delete(
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
     let all_apps = targets.all_apps();
     let data = app_data::of_apps(master, &all_apps).await;
-    let interruption = app_data::interruption(&all_apps, data.as_deref().unwrap_or_default());
+    let mut interruption = app_data::interruption(&all_apps, data.as_deref().unwrap_or_default());
+    if let Some(text) = &mut interruption
+        && app_data::running_migration(&targets.apps).is_some()
+    {
+        text.push_str(". Services that wait for it then start without it");
+    }
     let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
     volumes::announce_unpurged(master, &to_purge).await?;

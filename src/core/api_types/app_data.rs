@@ -29,6 +29,10 @@ pub struct AppDataInfo {
 }
 
 impl AppDataInfo {
+    pub fn describe_abort(migration: &AppId) -> String {
+        format!("{migration} is running, and is stopped before it has finished")
+    }
+
     pub fn describe_interruption(app: &AppId, migration: &AppId) -> String {
         format!("{app} goes down while the migration {migration} is running, which may then fail halfway")
     }

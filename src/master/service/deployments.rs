@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::change_queue::{Change, ChangeRequest};
-use super::edits::{InstancesToKill, describe_abort};
+use super::edits::InstancesToKill;
 use super::groups::Edits;
 use super::{
     Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization, rollbacks,
 };
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::domain::{AppId, DeploymentId, TaskState, Timestamp};
 use platformd_core::planner;
 use platformd_core::state::{AppChangeRecord, ClusterState, Command, DeploymentRow, Refusal};
@@ -164,6 +165,10 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow, kept: &BTreeSet<&Ap
         ((*app).clone(), text)
     };
     let aborted = row.changes.iter().map(|change| &change.app).filter(|app| state.has_running_migration(app));
-    let notes = kept.iter().map(note).chain(aborted.map(|app| (app.clone(), describe_abort(app)))).collect();
+    let notes = kept
+        .iter()
+        .map(note)
+        .chain(aborted.map(|app| (app.clone(), AppDataInfo::describe_abort(app))))
+        .collect();
     Edits { apps, groups, notes, include_app_in_errors: true, ..Edits::default() }
 }

@@ -7,7 +7,10 @@ use super::authorization::{self, DefinitionCheck};
 use super::change_queue::{Change, ChangeRequest};
 use super::groups::Edits;
 use super::service_ports::FreePorts;
-use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
+use super::{
+    Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, running_migrations,
+    service_ports,
+};
 use platformd_core::domain::group::enclosing_groups;
 use platformd_core::domain::{
     ANY_ROLE, Access, AppId, AppVersion, HealthCheck, InstanceId, Level, Plan, RunSpec, SpecChange,
@@ -194,9 +197,6 @@ pub(super) fn plan(
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
         let warning = current.and_then(|it| spec.data()?.scaling_warning(it.spec.instances, spec.instances));
         planned.warnings.extend(warning.map(|warning| (app.clone(), format!("{app}: {warning}"))));
-        if matches!(edit, Edit::Scale(0) | Edit::Restart) && state.has_running_migration(app) {
-            planned.warnings.push((app.clone(), describe_abort(app)));
-        }
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
             continue;
@@ -271,11 +271,8 @@ pub(super) fn plan(
             &planned.changes,
         ));
     }
-    planned.warnings.extend(super::stopped_migrations::interrupted_dependencies(
-        access,
-        state,
-        &planned.changes,
-    ));
+    let aborted = running_migrations::aborted(state, &edits.apps, &planned.changes);
+    planned.warnings.extend(aborted.into_iter().filter(|warning| !edits.notes.contains(warning)));
     planned.warnings.extend(super::rollbacks::older_migrations(state, edits, &planned.changes));
     planned.warnings.extend(super::rollbacks::older_writers(state, edits, &planned.changes));
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
@@ -295,6 +292,9 @@ pub(super) fn plan(
     if edits.release.is_some() {
         planned.removed_last = planner::postpone_removals(state, &mut planned.plan, &mut planned.changes);
     }
+    let interrupted =
+        running_migrations::interrupted_dependencies(access, state, &planned.changes, &planned.plan);
+    planned.warnings.extend(interrupted);
     let renewed = super::cancelled_upgrades::renew_taken_over(
         state,
         &edits.apps,
@@ -309,11 +309,6 @@ pub(super) fn plan(
         }
     }
     Ok(planned)
-}
-
-/// The warning for a change that stops a running migration.
-pub fn describe_abort(app: &AppId) -> String {
-    format!("{app} is running, and is stopped before it has finished")
 }
 
 /// The value of [`RunSpec::checks_name_host`] for a new app or an upgrade. Checks that have passed with the address as `Host`

@@ -1,11 +1,8 @@
 //! Checks new definitions whose migration is stopped, and so would not run before them, and migrations that lack a service.
 
-use std::collections::BTreeSet;
-
 use super::cancelled_upgrades::refusal;
 use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
-use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
@@ -87,30 +84,4 @@ pub(super) fn stopped_dependencies(
         ))
     };
     runs.filter(|it| it.is_migration() && it.spec.instances > 0).filter_map(warn).collect()
-}
-
-/// A warning for each service with data that is stopped, deleted or replaced while a migration that needs it goes on.
-pub(super) fn interrupted_dependencies(
-    access: &Access,
-    state: &ClusterState,
-    changes: &[AppChange],
-) -> Vec<(AppId, String)> {
-    let ends_instances = |change: &&AppChange| {
-        change.content.as_deref().is_none_or(|it| is_stopped(&it.spec)) || replaces_instances(state, change)
-    };
-    let ended: BTreeSet<&AppId> = changes.iter().filter(ends_instances).map(|change| &change.app).collect();
-    // Most requests end here, without a scan of all apps.
-    if !ended.iter().any(|app| state.is_running_service_with_data(app)) {
-        return Vec::new();
-    }
-    let mut needs = state.services_under_migration();
-    needs.retain(|(migration, app)| {
-        ended.contains(app)
-            && !ended.contains(migration)
-            && authorization::app(access, state, migration).is_ok()
-    });
-    needs
-        .into_iter()
-        .map(|(migration, app)| (app.clone(), AppDataInfo::describe_interruption(app, migration)))
-        .collect()
 }

@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod converted;
+mod interrupted;
 mod lifecycle;
 mod mounts;
 mod outcomes;
@@ -141,8 +142,10 @@ impl Shop {
         let server = tokio::spawn(axum::serve(listener, router).into_future());
         let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
         if let Some(line) = line.strip_prefix("tty ") {
+            // As under `su -c`, which passes the terminal on, but starts a session without one.
+            let (session, line) = line.strip_prefix("setsid ").map_or(("", line), |it| ("setsid -w ", it));
             command = std::process::Command::new("script");
-            command.args(["-qec", &format!("{} {line}", binary().display()), "/dev/null"]);
+            command.args(["-qec", &format!("{session}{} {line}", binary().display()), "/dev/null"]);
             command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME).stdin(Stdio::null());
         }
         command.current_dir(self.dir.path()).env("PLATFORMD_URL", url).env("GITHUB_SHA", "9f2c1ab00000");
