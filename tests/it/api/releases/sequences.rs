@@ -330,7 +330,8 @@ impl Sequence {
         self.last_on_data
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
         for migration in MIGRATIONS {
-            if response.contains(&format!("starts without its migration {}", id(migration))) {
+            if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
+            {
                 self.excused.insert(format!("{migration}:{}", self.tag));
             }
         }
