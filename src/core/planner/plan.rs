@@ -47,11 +47,15 @@ pub fn plan_deployment(
         && changes.keys().all(|app| new_spec(app).is_some_and(|spec| spec.instances == 0))
         && (changes.keys().all(is_in_project) || changes.keys().any(|app| state.has_running_migration(app)));
     let mut layers = layers(&target.dependencies())?;
-    if is_stop {
-        layers.reverse();
-    }
     let mut steps = removal_steps(state, &removed);
     steps.push(starts);
+    if is_stop {
+        layers.reverse();
+        // A migration that finished while other apps stop would be left without instances, and run again at the next start.
+        let migrations: BTreeMap<&AppId, ActionKind>;
+        (migrations, changes) = changes.into_iter().partition(|(app, _)| state.has_running_migration(app));
+        steps.push(migrations.into_iter().map(|(app, kind)| action(app, kind)).collect());
+    }
     for layer in layers {
         steps.push(layer.iter().filter_map(|app| Some(action(app, *changes.get(app)?))).collect());
     }
