@@ -276,7 +276,7 @@ impl Followed {
                 return self.print_notes(screen);
             }
             Outcome::RolledBack if progress.restored_nothing => {
-                format!("the deployment has ended, because {}", progress.reason.unwrap_or_default())
+                format!("the deployment of {id} has ended, because {}", progress.reason.unwrap_or_default())
             }
             Outcome::RolledBack => {
                 let (apps, verb) = match progress.rolled_back.split_last() {

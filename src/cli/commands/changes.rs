@@ -20,6 +20,7 @@ use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code};
 use platformd_core::api_types::app_data::AppDataInfo;
+use platformd_core::api_types::apps::AppStatus;
 use platformd_core::domain::{AppId, TaskId};
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
@@ -95,9 +96,11 @@ pub(crate) async fn start(
             }
             instances => {
                 print(&format!("{id} is not stopped; it has {}\n", count_of(instances, "instance")))?;
-                print(&ps::outdated_footer(
-                    &apps::with_summaries(master, vec![app], &format!("?app={id}")).await?,
-                ))?;
+                let found = apps::with_summaries(master, vec![app], &format!("?app={id}")).await?;
+                print(&ps::outdated_footer(&found))?;
+                if found.iter().any(|it| it.summary.status == AppStatus::Failed) {
+                    print_note(&AppDataInfo::describe_unrepeated(&id));
+                }
             }
         }
     }
@@ -206,7 +209,7 @@ pub(crate) async fn delete(
     if let Some(text) = &mut interruption
         && app_data::running_migration(&targets.apps).is_some()
     {
-        text.push_str(". Services that wait for it then start without it");
+        text.push_str(". Services then no longer wait for it");
     }
     let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);

@@ -33,6 +33,12 @@ impl AppDataInfo {
         format!("{migration} is running, and is stopped before it has finished")
     }
 
+    pub fn describe_unrepeated(migration: &AppId) -> String {
+        format!(
+            "{migration} has failed, and does not run again; 'platformd explain {migration}' says what to do"
+        )
+    }
+
     pub fn describe_interruption(app: &AppId, migration: &AppId) -> String {
         format!("{app} goes down while the migration {migration} is running, which may then fail halfway")
     }

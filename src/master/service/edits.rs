@@ -295,6 +295,12 @@ pub(super) fn plan(
     let interrupted =
         running_migrations::interrupted_dependencies(access, state, &planned.changes, &planned.plan);
     planned.warnings.extend(interrupted);
+    planned.warnings.extend(super::stopped_migrations::unrepeated(
+        access,
+        state,
+        &planned.changes,
+        &planned.plan,
+    ));
     let renewed = super::cancelled_upgrades::renew_taken_over(
         state,
         &edits.apps,

@@ -1,9 +1,12 @@
 //! Checks new definitions whose migration is stopped, and so would not run before them, and migrations that lack a service.
 
+use std::collections::BTreeSet;
+
 use super::cancelled_upgrades::refusal;
 use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange};
+use platformd_core::api_types::app_data::AppDataInfo;
+use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -55,6 +58,29 @@ pub(super) fn check(
         }
     }
     Ok(warnings)
+}
+
+/// A warning for each failed migration that `plan` leaves as it is, while it starts a stopped app that depends on it. Such an
+/// app has run without the migration, but not on the data that the failed run has left.
+pub(super) fn unrepeated(
+    access: &Access,
+    state: &ClusterState,
+    changes: &[AppChange],
+    plan: &Plan,
+) -> Vec<(AppId, String)> {
+    let is_started = |new: &&AppVersion| {
+        !is_stopped(&new.spec) && state.current(&new.app).is_some_and(|old| is_stopped(&old.spec))
+    };
+    let scaled = changes.iter().filter(|change| !replaces_instances(state, change));
+    let started = scaled.filter_map(|change| change.content.as_deref()).filter(is_started);
+    let needed = started.flat_map(|new| state.migrations_before(&new.app, &new.spec)).map(|it| &it.app);
+    let is_unrepeated = |id: &&AppId| {
+        state.has_failed_last_run(id)
+            && plan.steps.iter().flat_map(|step| &step.actions).all(|action| action.app != **id)
+            && authorization::app(access, state, id).is_ok()
+    };
+    let failed: BTreeSet<&AppId> = needed.filter(is_unrepeated).collect();
+    failed.into_iter().map(|id| (id.clone(), AppDataInfo::describe_unrepeated(id))).collect()
 }
 
 /// A warning for each migration that would run while a service that it needs stays stopped, as after a JSON file without

@@ -20,6 +20,7 @@ use crate::groups::Group;
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
 use crate::{ExitError, exit_code};
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::DeployResponse;
 use platformd_core::api_types::secrets::SecretList;
@@ -115,7 +116,7 @@ pub(super) async fn restart(
     for (id, app) in group.members.iter().filter(|(_, it)| it.has_finished()) {
         // After a rollback, a restart would run the version before the one that has failed.
         print(&if app.summary.status == AppStatus::Failed {
-            format!("{id} has failed, and does not run again; 'platformd explain {id}' says what to do\n")
+            AppDataInfo::describe_unrepeated(id) + "\n"
         } else {
             format!("{id} has finished, and does not run again; 'platformd restart {id}' runs it\n")
         })?;

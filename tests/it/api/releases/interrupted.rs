@@ -97,14 +97,14 @@ async fn says_once_that_a_running_migration_is_stopped() {
 }
 
 #[tokio::test]
-async fn asks_before_services_start_without_a_deleted_migration() {
+async fn says_that_deleting_a_migration_ends_the_wait_for_it() {
     if !has_programs(&["script"]) {
         return;
     }
     let mut shop = migrating_shop("").await;
     for (name, has_waiting) in [("shop/migrate", true), ("shop", false), ("shop/db", false)] {
         let text = shop.expect(&format!("tty delete {name} -d"), &["[y/N]", "exit 1"]).await;
-        assert_eq!(text.contains("wait for it then start without it"), has_waiting, "{text}");
+        assert_eq!(text.contains("no longer wait for it"), has_waiting, "{text}");
     }
 }
 
@@ -123,7 +123,7 @@ async fn asks_in_a_session_without_a_controlling_terminal() {
 }
 
 #[tokio::test]
-async fn group_stops_its_running_migration_before_the_database() {
+async fn group_stops_its_running_migration_first() {
     let mut shop = Shop::at(Level::LATEST);
     define_in_json(&shop, 1);
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
@@ -131,5 +131,14 @@ async fn group_stops_its_running_migration_before_the_database() {
     shop.expect("stop shop --force -d", &[ABORT, "exit 0"]).await;
     let plan = &shop.cluster.state.deployments.values().next().unwrap().plan;
     let stopped: Vec<&str> = plan.steps.iter().flat_map(|it| &it.actions).map(|it| it.app.as_str()).collect();
-    assert_eq!(stopped, ["/shop/web", "/shop/seed", "/shop/migrate", "/shop/db"]);
+    assert_eq!(stopped, ["/shop/migrate", "/shop/web", "/shop/seed", "/shop/db"]);
+}
+
+#[tokio::test]
+async fn migration_does_not_go_on_while_a_service_is_slow_to_stop() {
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop --force -d", &[ABORT, "exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    let is_stopping = |service| shop.live(service)[0].task.as_ref().unwrap().is_stopping();
+    assert_eq!(["migrate", "db"].map(is_stopping), [true, false]);
 }

@@ -115,6 +115,29 @@ async fn rollback_turns_a_migration_off_again_unless_a_later_one_has_finished() 
 }
 
 #[tokio::test]
+async fn start_says_that_a_failed_migration_does_not_run_again() {
+    const NOTE: &str = "/shop/migrate has failed, and does not run again";
+    for name in ["shop", "shop/web", "shop/migrate"] {
+        let mut shop = Shop::with_releases(&[1, 0]).await;
+        shop.change("stop shop", &[]).await;
+        let text = shop.expect("start shop -d", &["exit 0"]).await;
+        assert!(!text.contains(NOTE), "{text}");
+        assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+        shop.expect(&format!("start {name} -d"), &[NOTE, "exit 0"]).await;
+        assert_eq!(shop.run_with(&[("migrate", 0)]), [0], "{name}");
+    }
+}
+
+#[tokio::test]
+async fn start_names_the_migration_that_fails() {
+    for name in ["shop", "shop/migrate"] {
+        let mut shop = Shop::with_releases(&[1, 0]).await;
+        let text = shop.follow(&format!("start {name}"), |shop| drop(shop.run_with(&[("migrate", 1)]))).await;
+        assert!(text.contains("error: the deployment of /shop/migrate has ended, because its run"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn cancel_stops_the_first_start_of_a_migration() {
     for rounds in [0, 3] {
         let mut shop = Shop::with_releases(&[1, 0]).await;
