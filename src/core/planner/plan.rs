@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::dependency_order::{CyclicDependencies, layers};
 use crate::domain::group::enclosing_groups;
-use crate::domain::{Action, ActionKind, AppId, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step};
+use crate::domain::{
+    Action, ActionKind, AppId, AppVersion, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step,
+};
 use crate::state::{ClusterState, GroupChanges};
 
 /// The new definition of an app and whether to replace its instances even if it did not change, or `None` to remove the
@@ -16,6 +18,7 @@ pub type TargetApp = Option<(RunSpec, bool)>;
 /// Removed apps stop first. The next step starts new apps; it has no effect, but clients of Marathon expect it.
 /// New and changed apps follow in the order of their dependencies. If all of them get no instances, and are in projects or
 /// include a running migration, the order is reversed, so that an app stops before those that it needs.
+/// Migrations then stop first.
 pub fn plan_deployment(
     state: &ClusterState,
     target: &[(AppId, TargetApp)],
@@ -53,7 +56,9 @@ pub fn plan_deployment(
         layers.reverse();
         // A migration that finished while other apps stop would be left without instances, and run again at the next start.
         let migrations: BTreeMap<&AppId, ActionKind>;
-        (migrations, changes) = changes.into_iter().partition(|(app, _)| state.has_running_migration(app));
+        (migrations, changes) = changes
+            .into_iter()
+            .partition(|(app, _)| state.current(app).is_some_and(AppVersion::is_migration));
         steps.push(migrations.into_iter().map(|(app, kind)| action(app, kind)).collect());
     }
     for layer in layers {

@@ -131,7 +131,7 @@ async fn group_stops_its_running_migration_first() {
     shop.expect("stop shop --force -d", &[ABORT, "exit 0"]).await;
     let plan = &shop.cluster.state.deployments.values().next().unwrap().plan;
     let stopped: Vec<&str> = plan.steps.iter().flat_map(|it| &it.actions).map(|it| it.app.as_str()).collect();
-    assert_eq!(stopped, ["/shop/migrate", "/shop/web", "/shop/seed", "/shop/db"]);
+    assert_eq!(stopped, ["/shop/migrate", "/shop/seed", "/shop/web", "/shop/db"]);
 }
 
 #[tokio::test]
