@@ -400,7 +400,12 @@ fn restored_spec(
         spec.instances = old.spec.instances;
     }
     // A later version that has finished stays, since the next release would otherwise find the migration stopped.
-    if state.is_restorable_only_stopped(app, version) && !state.has_app_finished(app) {
+    // An earlier one would run again before the next update of a service, and its success would hide a later failure.
+    let has_later_finished = || {
+        state.has_app_finished(app)
+            && current.is_some_and(|current| !state.is_older_definition(app, &current.spec, &old.spec))
+    };
+    if state.is_restorable_only_stopped(app, version) && !has_later_finished() {
         spec.instances = 0;
     }
     spec

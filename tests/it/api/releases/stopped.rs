@@ -255,3 +255,20 @@ async fn rollback_of_a_migration_skips_a_version_that_was_deployed_stopped_and_h
     shop.change("rollback shop/migrate", &[]).await;
     assert_eq!(shop.migration(), ("migrate 1".to_owned(), 1));
 }
+
+#[tokio::test]
+async fn rollback_to_a_later_release_does_not_leave_an_earlier_migration_to_run() {
+    let mut shop = Shop::with_releases(&[1]).await;
+    shop.define_pair(2, 1, 2);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate", 1)]), [1]);
+    shop.define_pair(3, 0, 3);
+    shop.change("deploy shop.json", &[]).await;
+    shop.change("rollback shop --to 1", &[]).await;
+    shop.change("rollback shop --to 3", &[WITHOUT_MIGRATION]).await;
+    assert_eq!(shop.migration(), ("migrate 3".to_owned(), 0));
+
+    shop.expect("update shop/web -e X=1 -d", &[WITHOUT_MIGRATION, "exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate", 0)]), [0]);
+    shop.expect("wait shop", &["/shop/migrate", "exit 6"]).await;
+}
