@@ -248,7 +248,7 @@ pub(super) fn create(
     };
     let Some(version) = version else { return Vec::new() };
     // Also after a cancelled deployment.
-    if state.is_stopping_earlier_run(app) {
+    if state.is_stopping_earlier_run(app) || state.is_migration_withheld(app) {
         return Vec::new();
     }
     // A new instance would start empty in place of one whose data cannot be used yet.

@@ -93,13 +93,13 @@ pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)])
     let mut retried = Vec::new();
     for (app, edit) in edits {
         let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { continue };
-        // Without `maxAttempts`, an unchanged definition runs nothing, as in 0.3.0.
-        let is_limited = current.spec.max_attempts().is_some();
+        // Without `maxAttempts`, an unchanged definition runs nothing, as in 0.3.0, unless it has yet to have its first run.
+        let is_repeated = current.spec.max_attempts().is_some() || state.is_migration_withheld(app);
         let (instances, repeats_failed_run) = match edit {
             Edit::Put(spec) | Edit::Update { spec, .. } => {
-                (spec.instances, is_limited || spec.max_attempts().is_some())
+                (spec.instances, is_repeated || spec.max_attempts().is_some())
             }
-            Edit::Redefine { images_of: None, .. } => (current.spec.instances, is_limited),
+            Edit::Redefine { images_of: None, .. } => (current.spec.instances, is_repeated),
             Edit::Scale(instances) => (*instances, false),
             _ => continue,
         };

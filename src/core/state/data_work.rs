@@ -108,6 +108,23 @@ impl ClusterState {
             && counted.all(|row| row.is_finished && self.is_outdated(row))
     }
 
+    /// Whether the app is a migration whose deployment has ended after an earlier run had failed or was aborted, but before its
+    /// current configuration ran. It must not start unasked on the data that this run has left.
+    pub fn is_migration_withheld(&self, app: &AppId) -> bool {
+        let Some((row, current)) = self.apps.get(app).zip(self.current(app)) else { return false };
+        // The version that a rollback has restored only gets an instance that counts as finished.
+        let is_restored = || {
+            row.deployment.as_ref().and_then(|id| self.find_deployment(id)).is_some_and(|it| it.is_rollback)
+        };
+        self.has_failed_last_run(app)
+            && row.last_run.is_some_and(|last| last < current.last_config_change)
+            && current.spec.instances > 0
+            && !row.has_unmigrated_data
+            && self.app_deployments(app).next().is_none()
+            && !self.app_instances(app).any(|row| row.is_counted() && !self.is_outdated(row))
+            && !is_restored()
+    }
+
     /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.
     pub fn restored_apps<'a>(&'a self, rollback: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
         rollback.changes.iter().map(|change| &change.app).filter(|app| {

@@ -153,9 +153,9 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
 }
 
 fn skipped_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    state.is_migration_skipped(app).then(|| {
+    (state.is_migration_skipped(app) || state.is_migration_withheld(app)).then(|| {
         format!(
-            "This version has not run, since the deployment was cancelled. Repeat the change to run it, or undo it with \
+            "This version has not run, since its deployment ended early. Repeat the change to run it, or undo it with \
              'platformd rollback {app}'."
         )
     })

@@ -30,7 +30,7 @@ async fn two_versions_of_a_migration_never_run_at_once() {
 }
 
 #[tokio::test]
-async fn cancelled_upgrade_of_a_migration_still_waits_for_the_earlier_version() {
+async fn cancelled_upgrade_of_a_migration_runs_only_when_it_is_repeated() {
     let shop = Shop::new();
     shop.deploy(&[unlimited_migration("1")]).await;
     shop.start("migrate");
@@ -44,9 +44,10 @@ async fn cancelled_upgrade_of_a_migration_still_waits_for_the_earlier_version() 
     let deployment = &state.deployments.values().next().unwrap().id;
     shop.0.delete(&format!("/v2/deployments/{deployment}?force=true")).await.expect_status(202);
 
-    shop.run_watching(&[], |state| {
-        assert!(state.app_instances(&id("migrate")).filter(|row| row.is_live()).count() <= 1);
-    });
+    shop.run_watching(&[], |state| assert!(!state.has_running_migration(&id("migrate"))));
+    assert_eq!(shop.status("migrate").await, "failed");
+    shop.deploy(&[unlimited_migration("2")]).await;
+    shop.run(&[]);
     assert_eq!(shop.status("migrate").await, "finished");
 }
 
