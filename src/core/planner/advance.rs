@@ -21,8 +21,16 @@ pub fn advance(
     let mut at = deployment.steps_done;
     while let Some(step) = usize::try_from(at).ok().and_then(|at| deployment.plan.steps.get(at)) {
         let Reconciliation { intents, next_check_at } = &mut reconciliation;
-        let mut planner =
-            StepPlanner { state, deployment, now, new_id, intents, next_check_at, is_pulling: None };
+        let mut planner = StepPlanner {
+            state,
+            deployment,
+            now,
+            new_id,
+            intents,
+            next_check_at,
+            is_pulling: None,
+            replaced_migrations: None,
+        };
         // The actions of a step run in parallel, so do not stop at the first unfinished one.
         let unfinished = step.actions.iter().filter(|action| !planner.advance(action)).count();
         if unfinished > 0 {
@@ -51,6 +59,8 @@ pub(super) struct StepPlanner<'a> {
     next_check_at: &'a mut Option<Timestamp>,
     /// Computed when it is first needed.
     is_pulling: Option<bool>,
+    /// Those with an earlier run that has yet to stop. Computed when it is first needed.
+    pub(super) replaced_migrations: Option<Vec<&'a AppId>>,
 }
 
 fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {

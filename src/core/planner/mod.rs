@@ -14,6 +14,7 @@ mod change_app;
 mod config_keys;
 mod dependency_order;
 mod drain_deadline;
+mod earlier_runs;
 mod early_starts;
 mod edit;
 mod every_agent;

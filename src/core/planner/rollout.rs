@@ -12,8 +12,7 @@ use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::capacity::{Bounds, Counts, next_batch};
 use super::kill_selection::victims;
 use crate::domain::{
-    AppId, AppVersion, Fallback, InstanceId, Level, Rollout, RolloutMode, RolloutPhase, TaskId, Timestamp,
-    Traffic,
+    AppId, AppVersion, Fallback, Rollout, RolloutMode, RolloutPhase, TaskId, Timestamp, Traffic,
 };
 use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, InstanceRow, TaskRow};
 
@@ -24,7 +23,7 @@ const NO_CAPACITY_AFTER: Duration = Duration::from_secs(10);
 /// How long an instance that is expected to listen must run without doing so, before it counts as ready.
 const LISTEN_TIME: Duration = Duration::from_secs(60);
 
-const REPLACED: &str = "replaced by a newer version";
+pub(super) const REPLACED: &str = "replaced by a newer version";
 
 /// Numbers of old and new instances of an app during an upgrade. Includes only those that count towards the desired
 /// number of instances.
@@ -99,7 +98,7 @@ impl StepPlanner<'_> {
             self.replace_stopped(app, app_version);
             return false;
         }
-        if app_version.is_migration() && self.stop_earlier_runs(app) {
+        if app_version.is_migration() && self.stop_runs_before(app) {
             return false;
         }
         let counts = rollout_counts(self.state, app, self.now);
@@ -210,22 +209,6 @@ impl StepPlanner<'_> {
         at <= self.now
     }
 
-    /// Keeps two versions of a migration from working on the data at once. Returns whether an earlier one has yet to stop.
-    fn stop_earlier_runs(&mut self, app: &AppId) -> bool {
-        let state = self.state;
-        if state.level() < Level::V0_4 {
-            return false;
-        }
-        let runs = state
-            .app_instances(app)
-            .filter(|row| row.is_counted() && state.is_outdated(row) && (row.is_live() || row.is_pending()));
-        let runs: Vec<InstanceId> = runs.map(|row| row.id.clone()).collect();
-        let is_waiting = !runs.is_empty() || state.is_stopping_earlier_run(app);
-        let to_stop = self.ready_to_stop(runs);
-        self.decommission(app, to_stop, None, REPLACED);
-        is_waiting
-    }
-
     /// Stops instances of other versions that have never received requests, for example after two changes in a row.
     fn stop_unused(&mut self, app: &AppId, app_version: &AppVersion) {
         let state = self.state;
@@ -284,7 +267,7 @@ impl StepPlanner<'_> {
         let bounds = if stops_first { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
         let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
-        let to_stop = self.ready_to_stop(to_stop);
+        let to_stop = self.ready_to_replace(app, to_stop);
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
         // A finished run counts as serving, so its removal would be refused until its successor has finished.
         if app_version.is_migration() && counts.new_ready < bounds.min_healthy {
@@ -328,7 +311,7 @@ impl StepPlanner<'_> {
         };
         let batch = next_batch(batch_counts, bounds);
         let to_restart = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
-        let to_restart = self.ready_to_stop(to_restart);
+        let to_restart = self.ready_to_replace(app, to_restart);
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {

@@ -76,9 +76,8 @@ impl ClusterState {
     /// Each running migration, with each running service that has data and that it needs. Reads every app.
     pub fn services_under_migration(&self) -> BTreeSet<(&AppId, &AppId)> {
         let running = self.apps.values().filter(|row| self.has_running_migration(&row.id));
-        let needs = running.filter_map(|row| self.current(&row.id)).flat_map(|migration| {
-            self.direct_dependencies(&migration.app, &migration.spec).map(|(_, app)| (&migration.app, app))
-        });
+        let needs =
+            running.flat_map(|row| self.all_dependencies(&row.id).into_iter().map(|app| (&row.id, app)));
         needs.filter(|(_, app)| self.is_running_service_with_data(app)).collect()
     }
 

@@ -3,7 +3,7 @@
 //! The steps of a deployment order only the apps that it changes. Most apps are retried until their dependencies answer,
 //! but one with a limited number of attempts would fail the release.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{ClusterState, DeploymentRow};
@@ -49,6 +49,17 @@ impl ClusterState {
         spec: &'a RunSpec,
     ) -> impl Iterator<Item = (&'a String, &'a AppId)> {
         self.dependency_ids(app, spec).flat_map(|id| self.apps_named_by(id).map(move |other| (id, other)))
+    }
+
+    /// The apps that `app` depends on, also through others.
+    pub fn all_dependencies<'a>(&'a self, app: &'a AppId) -> BTreeSet<&'a AppId> {
+        let (mut found, mut next) = (BTreeSet::new(), vec![app]);
+        while let Some(app) = next.pop() {
+            let Some(current) = self.current(app) else { continue };
+            let direct = self.direct_dependencies(app, &current.spec).map(|(_, other)| other);
+            next.extend(direct.filter(|other| found.insert(*other)));
+        }
+        found
     }
 
     pub(super) fn dependency_ids<'a>(

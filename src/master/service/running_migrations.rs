@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::authorization;
 use super::project_info::is_stopped;
 use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::domain::{Access, AppId, Plan};
+use platformd_core::domain::{Access, AppId, Level, Plan};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -49,8 +49,11 @@ pub(super) fn interrupted_dependencies(
         |app: &AppId| plan.steps.iter().position(|step| step.actions.iter().any(|it| it.app == *app));
     let mut needs = state.services_under_migration();
     needs.retain(|(migration, app)| {
-        // A restart or an upgrade of both begins with the service.
-        let ends_first = ended.contains(migration) && step_of(migration) <= step_of(app);
+        // An upgrade stops the runs that it replaces before the service, whatever its steps say.
+        let is_replaced = changes.iter().any(|it| it.app == **migration && replaces_instances(state, it));
+        let is_awaited =
+            is_replaced && state.level() >= Level::V0_4 && plan.upgraded_apps().any(|it| it == *app);
+        let ends_first = is_awaited || ended.contains(migration) && step_of(migration) <= step_of(app);
         ended.contains(app) && !ends_first && authorization::app(access, state, migration).is_ok()
     });
     needs

@@ -1,5 +1,7 @@
 //! What commands ask and say before they interrupt a running migration.
 
+use platformd::testkit::simulated_agent_updates;
+
 use super::lifecycle::migrating_shop;
 use super::outcomes::define_in_json;
 use super::*;
@@ -14,7 +16,7 @@ async fn warns_before_a_database_stops_under_its_running_migration() {
         ("restart shop/db --force", true),
         ("update shop/db --image db:2 --force", true),
         ("delete shop/db", true),
-        ("restart shop --force", true),
+        ("restart shop --force", false),
         ("stop shop/web --force", false),
         ("stop shop --force", false),
     ] {
@@ -141,4 +143,112 @@ async fn migration_does_not_go_on_while_a_service_is_slow_to_stop() {
     (0..10).for_each(|_| shop.step());
     let is_stopping = |service| shop.live(service)[0].task.as_ref().unwrap().is_stopping();
     assert_eq!(["migrate", "db"].map(is_stopping), [true, false]);
+}
+
+impl Shop {
+    fn is_stopping(&self, service: &str) -> bool {
+        self.live(service).iter().any(|row| row.task.as_ref().unwrap().is_stopping())
+    }
+
+    /// The agent pulls images, and confirms the stop of these services. Nothing else ends.
+    fn pass_with_stops_of(&mut self, services: &[&str]) {
+        for _ in 0..10 {
+            self.step();
+            let mut updates = simulated_agent_updates(&self.cluster.state, self.cluster.now(), |_| true);
+            updates.retain(|update| matches!(update, Command::RecordPull { .. }));
+            self.cluster.record(updates);
+            for row in services.iter().flat_map(|service| self.live(service)).collect::<Vec<_>>() {
+                if row.task.as_ref().unwrap().is_stopping() {
+                    self.cluster.report_state(&row.id, TaskState::Killed);
+                }
+            }
+        }
+    }
+
+    /// Its second release is running `seed`, which needs two databases only through `migrate`.
+    async fn seeding(seed: &str) -> Self {
+        let done = "{condition: service_completed_successfully}";
+        let mut shop = Self::of(&format!(
+            "  db: {{image: 'db:${{DB:-1}}', restart: always, volumes: ['data:/data']}}
+  index: {{image: 'index:${{DB:-1}}', restart: always, volumes: ['./index:/index']}}
+  migrate: {{image: 'migrate:$TAG', depends_on: [db, index]}}
+  seed: {{image: 'seed:$TAG', depends_on: {{migrate: {done}}}, {seed}}}
+  web: {{image: 'web:$TAG', restart: always, depends_on: {{seed: {done}}}}}"
+        ));
+        shop.release(1, "").await;
+        shop.begin(2).await;
+        while shop.live("seed").is_empty() {
+            shop.cluster.apply_agent_updates();
+            shop.step();
+            assert!(!shop.cluster.state.deployments.is_empty());
+        }
+        let seed = shop.live("seed").remove(0);
+        shop.cluster.report_state(&seed.id, TaskState::Running);
+        shop
+    }
+}
+
+#[tokio::test]
+async fn replaced_migration_stops_before_the_databases_that_it_needs() {
+    for line in ["restart shop --force", "deploy . --force"] {
+        let mut shop = Shop::seeding("").await;
+        shop.edit(3, "DB=2");
+        let text = shop.expect(&format!("{line} -d"), &["/shop/seed is running", "exit 0"]).await;
+        assert!(!text.contains("goes down"), "{line}: {text}");
+        shop.pass_with_stops_of(&[]);
+        assert_eq!(["seed", "db", "index"].map(|it| shop.is_stopping(it)), [true, false, false], "{line}");
+        shop.pass_with_stops_of(&["seed"]);
+        assert!(
+            shop.is_stopping("db") && shop.is_stopping("index") && shop.live("seed").is_empty(),
+            "{line}"
+        );
+        shop.settle(None);
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn replaced_migration_goes_on_while_its_database_waits_for_an_image() {
+    let mut shop = Shop::seeding("").await;
+    shop.edit(3, "DB=2");
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    (0..10).for_each(|_| shop.step());
+    assert!(!shop.is_stopping("seed") && shop.live("seed").len() == 1);
+}
+
+#[tokio::test]
+async fn new_migration_does_not_run_beside_an_earlier_one_that_needs_it() {
+    let mut shop = Shop::seeding("").await;
+    shop.edit(3, "");
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    shop.pass_with_stops_of(&[]);
+    assert!(shop.is_stopping("seed") && shop.live("migrate").is_empty());
+    shop.pass_with_stops_of(&["seed"]);
+    assert_eq!(shop.live("migrate").len(), 1);
+}
+
+#[tokio::test]
+async fn warns_of_a_database_that_a_running_migration_needs_through_another_app() {
+    let mut shop = Shop::seeding("").await;
+    let warning = "/shop/db goes down while the migration /shop/seed is running";
+    shop.expect("stop shop/db --force -d", &[warning, "exit 0"]).await;
+}
+
+#[tokio::test]
+async fn migration_does_not_start_after_a_cancelled_release_has_stopped_its_earlier_run() {
+    for seed in ["", "volumes: ['data:/data']"] {
+        let mut shop = Shop::seeding(seed).await;
+        shop.edit(3, "DB=2");
+        shop.expect("deploy . --force -d", &["exit 0"]).await;
+        shop.pass_with_stops_of(&["seed"]);
+        shop.cancel().await;
+        assert_eq!(shop.run_with(&[("seed:2", 0), ("seed:3", 0)]), [0, 0], "{seed}");
+        shop.expect("ps shop", &["failed"]).await;
+        shop.expect("wait shop/seed", &["exit 6"]).await;
+        shop.expect("explain shop/seed", &["This version has not run"]).await;
+
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&[("migrate:3", 0), ("seed:3", 0)]), [1, 1], "{seed}");
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
 }
