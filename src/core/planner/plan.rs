@@ -48,7 +48,7 @@ pub fn plan_deployment(
     let is_in_project = |app: &&AppId| new_spec(app).is_some_and(|spec| spec.name_in_project(app).is_some());
     let is_stop = starts.is_empty()
         && changes.keys().all(|app| new_spec(app).is_some_and(|spec| spec.instances == 0))
-        && (changes.keys().all(is_in_project) || changes.keys().any(|app| state.has_running_migration(app)));
+        && (changes.keys().all(is_in_project) || changes.keys().any(|app| state.has_live_run(app)));
     let mut layers = layers(&target.dependencies())?;
     let mut steps = removal_steps(state, &removed);
     steps.push(starts);

@@ -73,9 +73,15 @@ impl ClusterState {
             && self.app_instances(app).any(|row| row.is_live() && !self.is_outdated(row))
     }
 
+    /// Whether the app is a migration with a live task, which may be that of a replaced configuration.
+    pub fn has_live_run(&self, app: &AppId) -> bool {
+        self.current(app).is_some_and(AppVersion::is_migration)
+            && self.app_instances(app).any(InstanceRow::is_live)
+    }
+
     /// Each running migration, with each running service that has data and that it needs. Reads every app.
     pub fn services_under_migration(&self) -> BTreeSet<(&AppId, &AppId)> {
-        let running = self.apps.values().filter(|row| self.has_running_migration(&row.id));
+        let running = self.apps.values().filter(|row| self.has_live_run(&row.id));
         let needs =
             running.flat_map(|row| self.all_dependencies(&row.id).into_iter().map(|app| (&row.id, app)));
         needs.filter(|(_, app)| self.is_running_service_with_data(app)).collect()

@@ -94,15 +94,20 @@ impl ClusterState {
 
 /// `None` if the app serves, or has no instance that could.
 fn starting_since(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<Timestamp> {
+    // The upgrade of a writer stops the instance that serves now, and only then creates the next.
+    let is_upgraded =
+        state.current(app).is_some_and(|it| it.spec.is_writing_service() && it.spec.instances > 0)
+            && state.app_deployments(app).next().is_some();
     let mut latest = None;
-    for row in state.app_instances(app).filter(|row| row.is_counted() && !row.has_failed) {
+    let rows = state.app_instances(app).filter(|row| row.is_counted() && !row.has_failed);
+    for row in rows.filter(|row| !(is_upgraded && state.is_outdated(row))) {
         if state.serves(row) {
             return None;
         }
         let task = row.task.as_ref().filter(|task| task.is_live());
         latest = latest.max(Some(task.map_or(now, |task| task.staged_at)));
     }
-    latest
+    latest.or(is_upgraded.then_some(now))
 }
 
 /// How long `dependent` waits for each app that it needs, also through groups and others such as a connection pooler.

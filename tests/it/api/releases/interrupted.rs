@@ -141,12 +141,11 @@ async fn migration_does_not_go_on_while_a_service_is_slow_to_stop() {
     let mut shop = migrating_shop("").await;
     shop.expect("stop shop --force -d", &[ABORT, "exit 0"]).await;
     (0..10).for_each(|_| shop.step());
-    let is_stopping = |service| shop.live(service)[0].task.as_ref().unwrap().is_stopping();
-    assert_eq!(["migrate", "db"].map(is_stopping), [true, false]);
+    assert_eq!(["migrate", "db"].map(|it| shop.is_stopping(it)), [true, false]);
 }
 
 impl Shop {
-    fn is_stopping(&self, service: &str) -> bool {
+    pub(super) fn is_stopping(&self, service: &str) -> bool {
         self.live(service).iter().any(|row| row.task.as_ref().unwrap().is_stopping())
     }
 
@@ -251,4 +250,33 @@ async fn migration_does_not_start_after_a_cancelled_release_has_stopped_its_earl
         assert_eq!(shop.run_with(&[("migrate:3", 0), ("seed:3", 0)]), [1, 1], "{seed}");
         shop.expect("wait shop", &["exit 0"]).await;
     }
+}
+
+#[tokio::test]
+async fn migration_waits_for_a_database_that_another_command_replaces() {
+    for (line, rounds) in [("update shop/db --image db:2", 3), ("restart shop/db", 3), ("restart shop/db", 0)]
+    {
+        let mut shop = Shop::released().await;
+        shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+        (0..rounds).for_each(|_| shop.step());
+        shop.expect("update shop/web -e X=1 -d", &["exit 0"]).await;
+        (0..5).for_each(|_| shop.step());
+        assert_eq!(shop.live("migrate"), [], "{line}");
+        shop.expect("explain shop/migrate", &["waits for /shop/db"]).await;
+        shop.settle(None);
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn group_stops_a_replaced_run_before_its_database() {
+    let mut shop = Shop::at(Level::LATEST);
+    define_in_json(&shop, 1);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    shop.run_until_migration();
+    for line in ["restart shop/migrate", "stop shop"] {
+        shop.expect(&format!("{line} --force -d"), &["exit 0"]).await;
+    }
+    shop.pass_with_stops_of(&[]);
+    assert_eq!(["migrate", "db"].map(|it| shop.is_stopping(it)), [true, false]);
 }

@@ -181,6 +181,8 @@ struct Sequence {
     excused: BTreeSet<String>,
     /// The last version of each service that has worked on the data. A warning removes it.
     last_on_data: BTreeMap<AppId, u32>,
+    /// Whether a warning has said so. A migration without a limit also starts while another deployment changes its database.
+    may_lose_db: bool,
 }
 
 fn tag_of(image: &str) -> u32 {
@@ -213,6 +215,7 @@ impl Sequence {
             succeeded: BTreeSet::new(),
             excused: BTreeSet::new(),
             last_on_data: BTreeMap::new(),
+            may_lose_db: false,
         };
         Some((sequence.play(actions).await.err()?, sequence.history.clone()))
     }
@@ -300,6 +303,8 @@ impl Sequence {
 
     async fn command(&mut self, line: &str) -> Result<(), String> {
         let line = line.replace("deploy .", if self.is_json { "deploy shop.json" } else { "deploy ." });
+        self.may_lose_db &=
+            !self.is_migrating() || self.shop.cluster.state.app_deployments(&id("db")).next().is_some();
         let text = self.shop.expect(&format!("{line} -d"), &[]).await;
         self.read(&text);
         self.was_web_deleted |= !self.shop.has("web");
@@ -329,6 +334,7 @@ impl Sequence {
         let warnings = ["writes data, which stays as it is", "runs in an earlier version"];
         self.last_on_data
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
+        self.may_lose_db |= response.contains("/shop/db goes down");
         for migration in MIGRATIONS {
             if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
             {
@@ -369,7 +375,11 @@ impl Sequence {
                     .instances
                     .values()
                     .any(|row| self.broken.contains(&self.image(row)));
+            let had_db = !self.shop.is_stopping("db") && self.is_migrating();
             self.shop.step();
+            if had_db && self.shop.is_stopping("db") && self.is_migrating() && !self.may_lose_db {
+                return Err("the database stops under a migration without a warning".to_owned());
+            }
             let ended = self.shop.cluster.state.ended_deployments.values();
             for ended in ended.filter(|it| running.contains(&it.deployment.id)) {
                 self.history.push(format!("  a deployment ends: {:?}", ended.outcome));
@@ -384,6 +394,11 @@ impl Sequence {
         is_done
             .then_some(())
             .ok_or("a deployment does not end although none of its tasks has failed".to_owned())
+    }
+
+    fn is_migrating(&self) -> bool {
+        let runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
+        runs.into_iter().any(|row| row.task.unwrap().status.state == TaskState::Running)
     }
 
     fn may_do_without(&self, migration: &str) -> bool {
@@ -412,6 +427,11 @@ impl Sequence {
             }
             if MIGRATIONS.contains(&service) {
                 self.last_on_data.insert(row.app.clone(), tag);
+                self.may_lose_db = self.is_json;
+                let mut runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
+                if runs.any(|other| tag_of(&self.image(&other)) < tag) {
+                    return Err(format!("{service} runs beside an earlier migration"));
+                }
             }
             if (service == "db" || MIGRATIONS.contains(&service)) && self.shop.live(service).len() > 1 {
                 return Err(format!("{service} runs twice"));
