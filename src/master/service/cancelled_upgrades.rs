@@ -6,7 +6,7 @@ use super::project_edits::project_to_start;
 use super::{ServiceError, authorization};
 use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecVersion};
 use platformd_core::planner::{Edit, TargetApp, renew_app};
-use platformd_core::state::{AppChange, ClusterState};
+use platformd_core::state::{AppChange, ClusterState, DeploymentRow, Release};
 
 /// Records a change for each such app, so that it is rolled back if it fails, and becomes the last good version if not.
 /// Lets it wait for its migrations.
@@ -88,6 +88,21 @@ pub(super) fn renew_taken_over(
             && edits.iter().any(|(id, edit)| id == *app && edit.restored_version().is_none())
     };
     plan.upgraded_apps().filter(is_taken_over).filter_map(|app| renew_app(state, app, version)).collect()
+}
+
+/// A warning for each release of a deployment that has just been cancelled, if that leaves an app without its upgrade.
+pub(super) fn left_behind(state: &ClusterState, cancelled: &DeploymentRow) -> Vec<(AppId, String)> {
+    let is_left =
+        |app: &&AppId| state.has_unfinished_upgrade(app) && state.app_deployments(app).next().is_none();
+    let warn = |(project, release): (AppId, &Release)| {
+        let app = cancelled.remaining_apps().filter(|app| release.apps.contains_key(*app)).find(is_left)?;
+        let (number, command) = (release.number, if cancelled.is_rollback { "roll back" } else { "deploy" });
+        let text = format!(
+            "this cancels release {number} of {project} before {app} runs its new definition; {command} again to finish it"
+        );
+        Some((app.clone(), text))
+    };
+    state.releases_of_deployment(cancelled).into_iter().filter_map(warn).collect()
 }
 
 /// The apps in the group of an unfinished migration whose cancelled upgrade needs it.

@@ -296,11 +296,12 @@ fn plan_request(
     for version in planned.changes.iter().filter_map(|change| change.content.as_ref()) {
         super::stored_images::check(state, state.current(&version.app).map(|it| &it.spec), &version.spec)?;
     }
+    let mut cancelled = Vec::new();
     if options.force {
         let affected = planned.plan.affected_apps();
-        let mut cancelled =
-            state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
-        cancelled.try_for_each(|row| authorization::deployment(access, state, row))?;
+        let touched = state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
+        cancelled.extend(touched.map(Arc::clone));
+        cancelled.iter().try_for_each(|row| authorization::deployment(access, state, row))?;
     }
     let start = StartDeployment {
         id: deployment.clone(),
@@ -331,7 +332,11 @@ fn plan_request(
         let steps = finish_without_instances(state, &row);
         commands.extend(try_apply(state, now, steps)?);
     }
-    let (created, app, warnings) = (planned.created, planned.requested, planned.warnings);
+    let (created, app, mut warnings) = (planned.created, planned.requested, planned.warnings);
+    // Who rolls back does not want the rest of the release.
+    if edits.apps.iter().all(|(_, edit)| edit.restored_version().is_none()) {
+        warnings.extend(cancelled.iter().flat_map(|row| super::cancelled_upgrades::left_behind(state, row)));
+    }
     Ok((
         commands,
         StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },

@@ -280,3 +280,19 @@ async fn group_stops_a_replaced_run_before_its_database() {
     shop.pass_with_stops_of(&[]);
     assert_eq!(["migrate", "db"].map(|it| shop.is_stopping(it)), [true, false]);
 }
+
+#[tokio::test]
+async fn says_that_a_change_of_one_service_cancels_the_release() {
+    const WARNING: &str = "this cancels release 2 of /shop before /shop/web runs its new definition";
+    for (line, warns) in [
+        ("delete shop/migrate", true),
+        ("stop shop/migrate --force", true),
+        ("restart shop/web --force", false),
+        ("restart shop/db", false),
+        ("stop shop --force", false),
+        ("rollback shop/migrate", false),
+    ] {
+        let text = migrating_shop("").await.expect(&format!("{line} -d"), &["exit 0"]).await;
+        assert_eq!([WARNING, "this cancels"].map(|it| text.contains(it)), [warns; 2], "{line}: {text}");
+    }
+}
