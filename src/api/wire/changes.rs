@@ -12,10 +12,8 @@ use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
 };
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
-use platformd_core::domain::{
-    Access, ActionKind, AppId, AppVersion, GroupSettings, Object, RunSpec, SpecVersion,
-};
-use platformd_core::state::{ClusterState, InstanceRow, Release, ReleaseOutcome};
+use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec, SpecVersion};
+use platformd_core::state::{ClusterState, Release, ReleaseOutcome};
 use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
 
 /// Maximum number of listed fields per app.
@@ -42,16 +40,18 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
     });
 }
 
-/// The migrations that a deployment would stop although no deadline may.
+/// The migrations that a deployment would stop.
 pub(crate) fn migrations_to_abort(state: &ClusterState, preview: &Preview) -> Vec<String> {
-    let is_protected = |app: &&AppId| protected_runs(state, app).next().is_some();
-    replaced_apps(preview).filter(is_protected).map(AppDataInfo::describe_abort).take(DANGERS_MAX).collect()
+    let is_running = |app: &&AppId| state.has_live_run(app);
+    replaced_apps(preview).filter(is_running).map(AppDataInfo::describe_abort).take(DANGERS_MAX).collect()
 }
 
 /// As [`migrations_to_abort`], right after the start of the deployment.
 pub(crate) fn aborted_migrations(state: &ClusterState, started: &StartedDeployment) -> Vec<String> {
     let changes = state.find_deployment(&started.deployment).into_iter().flat_map(|row| &row.changes);
-    let is_aborted = |app: &&AppId| protected_runs(state, app).any(|row| state.is_outdated(row));
+    let is_aborted = |app: &&AppId| {
+        state.has_live_run(app) && state.app_instances(app).any(|row| row.is_live() && state.is_outdated(row))
+    };
     changes
         .map(|change| &change.app)
         .filter(is_aborted)
@@ -60,24 +60,12 @@ pub(crate) fn aborted_migrations(state: &ClusterState, started: &StartedDeployme
         .collect()
 }
 
-fn protected_runs<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<Item = &'a InstanceRow> {
-    let migration = state.current(app).filter(|current| current.is_migration());
-    let rows = migration.into_iter().flat_map(move |_| state.app_instances(app));
-    rows.filter(|row| row.is_live() && state.has_data_work(row))
-}
-
 fn replaced_apps(preview: &Preview) -> impl Iterator<Item = &AppId> {
     preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app)
 }
 
 /// The work that a rollback would interrupt, as far as `access` may see it.
 pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<String> {
-    let is_migrating = |app: &&AppId| {
-        state.current(app).is_some_and(AppVersion::is_migration)
-            && state.app_instances(app).any(InstanceRow::is_live)
-    };
-    let aborted = replaced_apps(preview).filter(is_migrating).map(AppDataInfo::describe_abort);
-
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
     let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| {
@@ -97,7 +85,7 @@ pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &
             remedy.unwrap_or_default()
         )
     });
-    aborted.chain(left).take(DANGERS_MAX).collect()
+    migrations_to_abort(state, preview).into_iter().chain(left).take(DANGERS_MAX).collect()
 }
 
 /// Reads all from `state`, so that a repeated request gets the same answer.
