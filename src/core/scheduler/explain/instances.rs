@@ -143,7 +143,7 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
     state.has_hidden_failed_run(app).then(|| {
         if !state.is_finished_before_failed_run(app) {
             return "Its last run failed or was aborted. Check the data that it may have changed. Then deploy it \
-                    again, or start its project if that is stopped.".to_owned();
+                    again, or start its project if that is stopped. If it must not run, delete it.".to_owned();
         }
         format!(
             "This version has finished, but a later run failed or was aborted; 'platformd logs {app}' shows its output. Check the \
@@ -153,9 +153,16 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
 }
 
 fn skipped_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    (state.is_migration_skipped(app) || state.is_migration_withheld(app)).then(|| {
+    if state.is_migration_withheld(app) {
+        return Some(
+            "This version has not run, and the run of an earlier one failed or was aborted. Check the data that it may have \
+             changed. Then deploy it again."
+                .to_owned(),
+        );
+    }
+    state.is_migration_skipped(app).then(|| {
         format!(
-            "This version has not run, since its deployment ended early. Repeat the change to run it, or undo it with \
+            "This version has not run, since the deployment was cancelled. Repeat the change to run it, or undo it with \
              'platformd rollback {app}'."
         )
     })

@@ -249,6 +249,8 @@ fn app_problem(
             )
         }),
         state.describe_awaited_migration(app),
+        (health.failure.is_none() && state.has_failed_last_run(app))
+            .then(|| "its last run failed or was aborted, and may have changed data".to_owned()),
         is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {
