@@ -289,6 +289,9 @@ pub(super) fn plan(
         let apps = access.scope.is_none().then(|| Violation::new("/", error.to_string()));
         ServiceError::Violations([marathon_error].into_iter().chain(apps).collect())
     })?;
+    if !edits.make_rollback() {
+        running_migrations::finish_first(state, &planned.changes, &mut planned.plan);
+    }
     if edits.release.is_some() {
         planned.removed_last = planner::postpone_removals(state, &mut planned.plan, &mut planned.changes);
     }
@@ -298,6 +301,7 @@ pub(super) fn plan(
     planned.warnings.extend(super::stopped_migrations::unrepeated(
         access,
         state,
+        &edits.apps,
         &planned.changes,
         &planned.plan,
     ));

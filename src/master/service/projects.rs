@@ -44,7 +44,8 @@ pub(super) fn repeat_steps(
         let must_run = spec.completion.is_none() && spec.restart_policy().is_none();
         (must_run && state.app_instances(app).any(|row| row.is_finished)).then_some(current)
     });
-    let steps = steps.chain(migrations_to_retry(state, edits)).chain(revived);
+    let awaited = super::running_migrations::to_await(state, edits, changes);
+    let steps = steps.chain(migrations_to_retry(state, edits)).chain(revived).chain(awaited);
     let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
     for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
     {

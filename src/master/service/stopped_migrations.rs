@@ -22,16 +22,7 @@ pub(super) fn check(
     changes: &[AppChange],
 ) -> Result<Vec<(AppId, String)>, ServiceError> {
     let mut warnings = Vec::new();
-    let is_restored =
-        |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_some());
-    let is_new = |it: &&AppVersion| {
-        let is_changed = |old: &AppVersion| it.spec.diff(&old.spec) == SpecChange::Replace;
-        it.spec.instances > 0
-            && !it.spec.dependencies.is_empty()
-            && state.current(&it.app).is_none_or(is_changed)
-    };
-    let contents = changes.iter().filter_map(|change| change.content.as_deref());
-    for new in contents.filter(is_new).filter(|it| state.level() >= Level::V0_4 && !is_restored(&it.app)) {
+    for new in new_dependents(state, edits, changes) {
         for migration in state.needed_migrations(&new.app, &new.spec) {
             let (app, id) = (&new.app, &migration.app);
             let change = changes.iter().find(|change| change.app == *id);
@@ -60,11 +51,30 @@ pub(super) fn check(
     Ok(warnings)
 }
 
-/// A warning for each failed migration that `plan` leaves as it is, while it starts a stopped app that depends on it. Such an
-/// app has run without the migration, but not on the data that the failed run has left.
+/// The new definitions that get instances and have dependencies. A restored one is not new.
+fn new_dependents<'a>(
+    state: &ClusterState,
+    edits: &[(AppId, Edit)],
+    changes: &'a [AppChange],
+) -> Vec<&'a AppVersion> {
+    let is_restored =
+        |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_some());
+    let is_new = |it: &&AppVersion| {
+        let is_changed = |old: &AppVersion| it.spec.diff(&old.spec) == SpecChange::Replace;
+        it.spec.instances > 0
+            && !it.spec.dependencies.is_empty()
+            && state.current(&it.app).is_none_or(is_changed)
+    };
+    let contents = changes.iter().filter_map(|change| change.content.as_deref());
+    contents.filter(is_new).filter(|it| state.level() >= Level::V0_4 && !is_restored(&it.app)).collect()
+}
+
+/// A warning for each failed migration that `plan` leaves as it is, while it starts a stopped app or a new definition that
+/// depends on it. Neither has run on the data that the failed run has left.
 pub(super) fn unrepeated(
     access: &Access,
     state: &ClusterState,
+    edits: &[(AppId, Edit)],
     changes: &[AppChange],
     plan: &Plan,
 ) -> Vec<(AppId, String)> {
@@ -73,7 +83,11 @@ pub(super) fn unrepeated(
     };
     let scaled = changes.iter().filter(|change| !replaces_instances(state, change));
     let started = scaled.filter_map(|change| change.content.as_deref()).filter(is_started);
-    let needed = started.flat_map(|new| state.migrations_before(&new.app, &new.spec)).map(|it| &it.app);
+    let before = |new: &AppVersion| state.migrations_before(&new.app, &new.spec);
+    // A new definition has its own warning about a stopped migration.
+    let of_new =
+        new_dependents(state, edits, changes).into_iter().flat_map(before).filter(|it| it.spec.instances > 0);
+    let needed = started.flat_map(before).chain(of_new).map(|it| &it.app);
     let is_unrepeated = |id: &&AppId| {
         state.has_failed_last_run(id)
             && plan.steps.iter().flat_map(|step| &step.actions).all(|action| action.app != **id)

@@ -244,7 +244,8 @@ async fn migration_does_not_start_after_a_cancelled_release_has_stopped_its_earl
         assert_eq!(shop.run_with(&[("seed:2", 0), ("seed:3", 0)]), [0, 0], "{seed}");
         shop.expect("ps shop", &["failed"]).await;
         shop.expect("wait shop/seed", &["exit 6"]).await;
-        shop.expect("explain shop/seed", &["This version has not run"]).await;
+        shop.expect("explain shop/seed", &["This version has not run", "Check the data"]).await;
+        shop.expect("status", &["its last run failed or was aborted"]).await;
 
         shop.expect("deploy . -d", &["exit 0"]).await;
         assert_eq!(shop.run_with(&[("migrate:3", 0), ("seed:3", 0)]), [1, 1], "{seed}");
@@ -295,4 +296,50 @@ async fn says_that_a_change_of_one_service_cancels_the_release() {
         let text = migrating_shop("").await.expect(&format!("{line} -d"), &["exit 0"]).await;
         assert_eq!([WARNING, "this cancels"].map(|it| text.contains(it)), [warns; 2], "{line}: {text}");
     }
+}
+
+#[tokio::test]
+async fn release_lets_a_running_migration_finish_before_it_upgrades_the_database() {
+    for (code, image) in [(0, "db:2"), (1, "db:1")] {
+        let mut shop = Shop::seeding("").await;
+        let (db, seed) = (shop.live("db").remove(0), shop.live("seed").remove(0));
+        shop.edit(2, "DB=2");
+        shop.expect("deploy . -d", &["is being changed by deployment"]).await;
+        let text = shop.expect("deploy . --force -d", &["exit 0"]).await;
+        assert!(!text.contains("is running"), "{text}");
+        // Longer than any deadline.
+        shop.cluster.advance_time(Duration::from_secs(3_600));
+        shop.pass_with_stops_of(&[]);
+        assert_eq!(["seed", "db"].map(|it| shop.is_stopping(it)), [false, false]);
+
+        shop.end(&seed, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
+        assert_eq!(shop.run_with(&[("seed:2", 0)]), [0]);
+        assert_eq!(shop.spec("db").image(), Some(image));
+        assert_eq!(shop.live("db")[0].id == db.id, code != 0);
+    }
+}
+
+#[tokio::test]
+async fn forced_release_from_json_says_that_it_stops_a_migration() {
+    let mut shop = Shop::at(Level::LATEST);
+    define_in_json(&shop, 1);
+    shop.expect("deploy shop.json -d", &["exit 0"]).await;
+    shop.run_until_migration();
+    define_in_json(&shop, 2);
+    for flag in ["--dry-run", "-d"] {
+        let text = shop.expect(&format!("deploy shop.json --force {flag}"), &["exit 0"]).await;
+        assert_eq!(text.matches(ABORT).count(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn update_says_that_a_failed_migration_before_its_own_does_not_run_again() {
+    const NOTE: &str = "/shop/migrate has failed, and does not run again";
+    let mut shop = Shop::seeding("").await;
+    shop.settle(None);
+    shop.begin(3).await;
+    assert_eq!(shop.run_with(&[("migrate:3", 1)]), [1]);
+    shop.change("update shop/web -e X=1", &[NOTE]).await;
+    shop.edit(3, "");
+    assert!(!shop.expect("deploy . -d", &["exit 0"]).await.contains(NOTE));
 }
