@@ -340,13 +340,14 @@ impl Rollback<'_> {
 }
 
 /// Gives an app whose upgrade has not begun the version that its instances have. `None` if none of them is outdated.
-/// A migration that has failed in that version gets its last good one.
+/// A migration that has failed in that version, or whose run of it was stopped, gets its last good one.
 pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
     let outdated = state.app_instances(app).filter(|row| row.is_counted() && state.is_outdated(row));
-    let mut version = outdated.map(|row| row.version).max()?;
-    if state.would_skip_run(app, version) {
-        version = state.apps.get(app)?.last_good?;
-    }
+    let version = match outdated.map(|row| row.version).max() {
+        Some(version) if !state.would_skip_run(app, version) => version,
+        None if !state.is_stopping_earlier_run(app) && !state.has_failed_earlier_run(app) => return None,
+        _ => state.apps.get(app)?.last_good?,
+    };
     let spec = restored_spec(state, (version, state.versions.get(&(app.clone(), version))?), None);
     Some(Edit::Restore { spec: Box::new(spec), version })
 }

@@ -113,20 +113,25 @@ impl ClusterState {
             && counted.all(|row| row.is_finished && self.is_outdated(row))
     }
 
-    /// Whether the app is a migration whose deployment has ended after an earlier run had failed or was aborted, but before its
-    /// current configuration ran. It must not start unasked on the data that this run has left.
+    /// Whether a migration's last run has failed or was aborted, and its current configuration has got no instance since.
+    pub fn has_failed_earlier_run(&self, app: &AppId) -> bool {
+        let Some((row, current)) = self.apps.get(app).zip(self.current(app)) else { return false };
+        self.has_failed_last_run(app)
+            && row.last_run.is_some_and(|last| last < current.last_config_change)
+            && !self.app_instances(app).any(|row| row.is_counted() && !self.is_outdated(row))
+    }
+
+    /// Whether the deployment of such a migration has ended. It must not start unasked on the data that the run has left.
     pub fn is_migration_withheld(&self, app: &AppId) -> bool {
         let Some((row, current)) = self.apps.get(app).zip(self.current(app)) else { return false };
         // The version that a rollback has restored only gets an instance that counts as finished.
         let is_restored = || {
             row.deployment.as_ref().and_then(|id| self.find_deployment(id)).is_some_and(|it| it.is_rollback)
         };
-        self.has_failed_last_run(app)
-            && row.last_run.is_some_and(|last| last < current.last_config_change)
+        self.has_failed_earlier_run(app)
             && current.spec.instances > 0
             && !row.has_unmigrated_data
             && self.app_deployments(app).next().is_none()
-            && !self.app_instances(app).any(|row| row.is_counted() && !self.is_outdated(row))
             && !is_restored()
     }
 

@@ -209,10 +209,11 @@ fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, String)> {
         ));
     }
     let why = "since a migration of the same deployment has not succeeded";
-    if state.app_instances(app).any(InstanceRow::is_counted) {
-        return Some((undo_waiting_upgrade(state, app)?, format!("is rolled back, too, {why}")));
+    if let Some(edit) = undo_waiting_upgrade(state, app) {
+        return Some((edit, format!("is rolled back, too, {why}")));
     }
-    Some((scale(spec, 0, false), format!("is not started, {why}; deploy both again")))
+    let is_new = !state.app_instances(app).any(InstanceRow::is_counted);
+    is_new.then(|| (scale(spec, 0, false), format!("is not started, {why}; deploy both again")))
 }
 
 fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edits, ServiceError> {
