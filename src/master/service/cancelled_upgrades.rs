@@ -80,11 +80,13 @@ pub(super) fn renew_taken_over(
         return Vec::new();
     }
     let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();
+    // A rollback only waits for a running migration, and must not take it for restored.
+    let goes_back = edits.iter().any(|(_, edit)| edit.restored_version().is_some());
     let is_taken_over = |app: &&AppId| {
         !changed.contains(app)
             && state.level() >= Level::V0_4
             && state.app_deployments(app).any(|deployment| !deployment.is_rollback)
-            && state.current(app).is_some_and(|current| !current.is_migration())
+            && !(goes_back && state.current(app).is_some_and(AppVersion::is_migration))
             && edits.iter().any(|(id, edit)| id == *app && edit.restored_version().is_none())
     };
     plan.upgraded_apps().filter(is_taken_over).filter_map(|app| renew_app(state, app, version)).collect()

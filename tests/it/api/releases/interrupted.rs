@@ -343,3 +343,33 @@ async fn update_says_that_a_failed_migration_before_its_own_does_not_run_again()
     shop.edit(3, "");
     assert!(!shop.expect("deploy . -d", &["exit 0"]).await.contains(NOTE));
 }
+
+#[tokio::test]
+async fn migrations_that_a_release_takes_over_are_rolled_back_with_it() {
+    let mut shop = Shop::seeding("").await;
+    shop.settle(None);
+    shop.begin(3).await;
+    shop.run_until_migration();
+    shop.edit(3, "DB=2");
+    shop.expect("deploy . --force -d", &["exit 0"]).await;
+    assert_eq!(
+        shop.run_with(&[("migrate:3", 1), ("migrate:2", 0), ("seed:2", 0), ("seed:3", 0)]),
+        [1, 0, 0, 0]
+    );
+    let images = ["db", "migrate", "seed", "web"].map(|it| shop.spec(it).image().unwrap().to_owned());
+    assert_eq!(images, ["db:1", "migrate:2", "seed:2", "web:2"]);
+}
+
+#[tokio::test]
+async fn rollback_of_the_database_takes_back_a_migration_whose_earlier_run_was_stopped() {
+    for stopped in [&[][..], &["seed"]] {
+        let mut shop = Shop::seeding("volumes: ['data:/data']").await;
+        shop.edit(3, "DB=2");
+        shop.expect("deploy . --force -d", &["exit 0"]).await;
+        shop.pass_with_stops_of(stopped);
+        shop.expect("rollback shop/db -d", &["/shop/seed is rolled back, too", "exit 0"]).await;
+        assert_eq!(shop.run_with(&[("seed:1", 0), ("seed:3", 0)]), [0, 0]);
+        assert_eq!((shop.spec("seed").image(), shop.spec("seed").instances), (Some("seed:1"), 1));
+        shop.expect("ps shop", &["failed"]).await;
+    }
+}
