@@ -183,6 +183,8 @@ struct Sequence {
     last_on_data: BTreeMap<AppId, u32>,
     /// Whether a warning has said so. A migration without a limit also starts while another deployment changes its database.
     may_lose_db: bool,
+    /// The highest tag of each migration that was launched.
+    newest_run: BTreeMap<AppId, u32>,
 }
 
 fn tag_of(image: &str) -> u32 {
@@ -216,6 +218,7 @@ impl Sequence {
             excused: BTreeSet::new(),
             last_on_data: BTreeMap::new(),
             may_lose_db: false,
+            newest_run: BTreeMap::new(),
         };
         Some((sequence.play(actions).await.err()?, sequence.history.clone()))
     }
@@ -428,8 +431,14 @@ impl Sequence {
             if MIGRATIONS.contains(&service) {
                 self.last_on_data.insert(row.app.clone(), tag);
                 self.may_lose_db = self.is_json;
+                self.newest_run.entry(row.app.clone()).and_modify(|it| *it = tag.max(*it)).or_insert(tag);
                 let mut runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
-                if runs.any(|other| tag_of(&self.image(&other)) < tag) {
+                // One that a user has taken back by itself waits for no other, as the manual says.
+                let is_left_over = |other: InstanceRow| {
+                    let other_tag = tag_of(&self.image(&other));
+                    other_tag < tag && self.newest_run.get(&other.app) == Some(&other_tag)
+                };
+                if runs.any(is_left_over) {
                     return Err(format!("{service} runs beside an earlier migration"));
                 }
             }
