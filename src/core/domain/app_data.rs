@@ -1,5 +1,7 @@
 //! Which data an app keeps. Guards, reports and advice ask [`RunSpec::data`]; `ClusterState::data_of` says where it is.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::RunSpec;
@@ -44,6 +46,14 @@ impl RunSpec {
     pub fn data_kind(&self) -> Option<DataKind> {
         self.data().map(|data| data.kind)
     }
+
+    /// Whether it writes to a new directory in place of one of `earlier`, or to its first. One that it merely adds, as for
+    /// dumps, leaves the data where it is.
+    pub fn moves_data_of(&self, earlier: &Self) -> bool {
+        let [old, new]: [BTreeSet<&str>; 2] = [earlier, self]
+            .map(|spec| spec.data().into_iter().flat_map(AppData::shared_directories).collect());
+        !new.is_subset(&old) && (earlier.data().is_none_or(|it| !it.is_written()) || !old.is_subset(&new))
+    }
 }
 
 impl<'a> AppData<'a> {
@@ -62,10 +72,14 @@ impl<'a> AppData<'a> {
         self.kind == DataKind::InstanceVolumes || self.shared_directory().is_some()
     }
 
-    /// A directory to which all instances on one agent write.
-    fn shared_directory(self) -> Option<&'a str> {
+    /// The directories to which all instances on one agent write.
+    fn shared_directories(self) -> impl Iterator<Item = &'a str> {
         let written = self.spec.project_volumes().filter(|(_, volume)| !volume.read_only);
-        written.map(|(name, _)| name).chain(self.host_paths()).next()
+        written.map(|(name, _)| name).chain(self.host_paths())
+    }
+
+    fn shared_directory(self) -> Option<&'a str> {
+        self.shared_directories().next()
     }
 
     /// For an operation after which an instance may start on another agent.

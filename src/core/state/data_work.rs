@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{ClusterState, DeploymentRow, InstanceRow};
+use super::{AppRow, ClusterState, DeploymentRow, InstanceRow};
 use crate::domain::{
     AppData, AppId, AppVersion, Completion, Goal, Level, RunSpec, SpecChange, TaskState, Timestamp,
 };
@@ -67,6 +67,18 @@ impl ClusterState {
         first_use(spec).zip(first_use(last)).is_some_and(|(own, last)| own < last)
     }
 
+    /// A service that a migration needs, and that has got other directories since the migration last ran.
+    pub fn service_moved_since_last_run(&self, migration: &AppId) -> Option<&AppVersion> {
+        let current = self.current(migration).filter(|it| it.is_migration())?;
+        // Runs before level 7 were not recorded.
+        let last_run = self.apps.get(migration).and_then(|row| row.last_run.or(row.last_good))?;
+        let needed = self.all_dependencies(&current.app).into_iter().filter_map(|app| self.current(app));
+        needed.filter(|it| it.is_service_with_data()).find(|service| {
+            let then = self.app_versions(&service.app).take_while(|(version, _)| *version <= last_run).last();
+            then.is_some_and(|(_, then)| service.spec.moves_data_of(&then.spec))
+        })
+    }
+
     /// Whether the app is a migration, and a task of its current configuration is live.
     pub fn has_running_migration(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)
@@ -125,14 +137,16 @@ impl ClusterState {
     pub fn is_migration_withheld(&self, app: &AppId) -> bool {
         let Some((row, current)) = self.apps.get(app).zip(self.current(app)) else { return false };
         // The version that a rollback has restored only gets an instance that counts as finished.
-        let is_restored = || {
-            row.deployment.as_ref().and_then(|id| self.find_deployment(id)).is_some_and(|it| it.is_rollback)
-        };
         self.has_failed_earlier_run(app)
             && current.spec.instances > 0
             && !row.has_unmigrated_data
             && self.app_deployments(app).next().is_none()
-            && !is_restored()
+            && !self.is_restored(row)
+    }
+
+    /// Whether a rollback has given the app its version. A rollback may also wait for a migration that it does not change.
+    pub(super) fn is_restored(&self, app: &AppRow) -> bool {
+        app.deployment.as_ref().and_then(|id| self.find_deployment(id)).is_some_and(|it| it.is_rollback)
     }
 
     /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.

@@ -245,7 +245,7 @@ pub(super) fn plan(
             && state.apps.get(app).is_some_and(|row| row.rollout.is_some());
         targets.push((app.clone(), Some((spec, is_replaced || is_resumed))));
     }
-    super::projects::repeat_steps(
+    let repeated = super::repeated_migrations::repeat_steps(
         access,
         state,
         (&edits.apps, &released),
@@ -253,6 +253,7 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     );
+    planned.warnings.extend(repeated);
     super::rollbacks::check_migrations(access, state, edits, &planned.changes)?;
     super::cancelled_upgrades::resume(
         access,

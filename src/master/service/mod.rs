@@ -35,6 +35,7 @@ mod quotas;
 mod rebalance;
 mod recoveries;
 mod releases;
+mod repeated_migrations;
 mod rollbacks;
 mod rollouts;
 mod running_migrations;

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Definitions, ServiceError, authorization};
+use super::{Definitions, ServiceError};
 use platformd_core::domain::{
-    Access, AppId, AppVersion, Completion, DeploymentId, Level, Object, RunSpec, SpecVersion,
-    VOLUME_PATHS_MAX, Violation, VolumeStatus,
+    Access, AppId, AppVersion, DeploymentId, Level, Object, RunSpec, VOLUME_PATHS_MAX, Violation,
+    VolumeStatus,
 };
-use platformd_core::planner::{Edit, SpecSource, TargetApp, change_app, migrations_to_retry};
 use platformd_core::state::{AppChange, ClusterState, Command};
 
 /// Maximum number of directories that one request records. It includes those that no app mounts any more.
@@ -15,59 +14,6 @@ const RECORDED_DIRECTORIES_MAX: usize = 256;
 
 /// Source: `NAME_MAX` of Linux, which also limits the names of Docker's volumes.
 const NAME_BYTES_MAX: usize = 255;
-
-/// Lets the apps that must end run again before the `released` apps of their project that depend on them, and
-/// retries those that have failed.
-pub(super) fn repeat_steps(
-    access: &Access,
-    state: &ClusterState,
-    (edits, released): (&[(AppId, Edit)], &[AppId]),
-    version: SpecVersion,
-    targets: &mut Vec<(AppId, TargetApp)>,
-    changes: &mut Vec<AppChange>,
-) {
-    let released: BTreeSet<&AppId> = released.iter().collect();
-    let specs = targets.iter().filter(|(app, _)| released.contains(app));
-    let specs = specs
-        .filter_map(|(app, target)| Some((app, &target.as_ref()?.0)))
-        .filter(|(_, spec)| spec.instances > 0);
-    let steps = specs.flat_map(|(app, spec)| {
-        let dependencies =
-            spec.dependencies.iter().filter_map(|id| state.current(state.apps.key(id.as_str())?));
-        dependencies
-            .filter(|it| it.spec.completion == Some(Completion::Required) && it.app.parent() == app.parent())
-    });
-    // The removal of a restart policy replaces no instance by itself.
-    let revived = targets.iter().filter_map(|(app, target)| {
-        let current = state.current(app).filter(|it| it.spec.restart_policy().is_some())?;
-        let (spec, _) = target.as_ref()?;
-        let must_run = spec.completion.is_none() && spec.restart_policy().is_none();
-        (must_run && state.app_instances(app).any(|row| row.is_finished)).then_some(current)
-    });
-    let awaited = super::running_migrations::to_await(state, edits, changes);
-    let steps = steps.chain(migrations_to_retry(state, edits)).chain(revived).chain(awaited);
-    let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
-    for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
-    {
-        let spec = match targets.iter().find(|(other, _)| other == app) {
-            None => current.clone(),
-            Some((_, Some((spec, false)))) => spec.clone(),
-            // It is removed, or runs again anyway.
-            Some(_) => continue,
-        };
-        // A new version of a stopped app would run nothing, and yet count as one that has worked.
-        if spec.instances == 0 && state.level() >= Level::V0_4 {
-            continue;
-        }
-        // A run that is under way does the same work, and must not be interrupted. The upgrade waits for it.
-        if !state.has_running_migration(app) || state.level() < Level::V0_4 {
-            changes.retain(|change| change.app != *app);
-            changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
-        }
-        targets.retain(|(other, _)| other != app);
-        targets.push((app.clone(), Some((spec, true))));
-    }
-}
 
 /// Checks the number of directories of each changed project. Returns a warning for each that gets a deleted volume back.
 pub(super) fn check_volumes(

@@ -5,6 +5,7 @@ mod converted;
 mod interrupted;
 mod lifecycle;
 mod mounts;
+mod new_directories;
 mod outcomes;
 mod replaced;
 mod resources;

@@ -61,7 +61,7 @@ fn describe(change: &PlannedChange) -> Vec<String> {
             "would run again, since its last run has failed"
         }
         PlannedAction::Update if is_restart => {
-            "would get new instances, for a changed secret or file, a cancelled upgrade, or a new version of an app that waits for it"
+            "would get new instances, for a changed secret or file, a cancelled upgrade, or a new version of an app that it needs or that waits for it"
         }
         PlannedAction::Update if change.replaces_instances => "would be changed, and its instances replaced",
         PlannedAction::Update => "would be changed",

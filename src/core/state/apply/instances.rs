@@ -6,7 +6,7 @@ use super::{awaited_migrations, owner};
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Level, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
-use crate::state::{AppRow, ClusterState, DeploymentOutcome, InstanceRow, Refusal, TaskRow};
+use crate::state::{ClusterState, DeploymentOutcome, InstanceRow, Refusal, TaskRow};
 
 pub(super) fn create(
     state: &mut ClusterState,
@@ -82,7 +82,9 @@ fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
         state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required));
     (must_end || predecessor == Some(EndedPredecessor::Finished))
         && (state.app_deployments(app).any(|deployment| deployment.is_rollback) || is_cancelled(state, app))
-        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data && is_restored(state, row))
+        && state.apps.get(app).is_some_and(|row| {
+            !row.has_unmigrated_data && (state.level() < Level::V0_4 || state.is_restored(row))
+        })
 }
 
 /// Whether the deployment that has given the app its version was cancelled, possibly before it created an instance.
@@ -91,12 +93,6 @@ fn is_cancelled(state: &ClusterState, app: &AppId) -> bool {
     let mut ended = state.ended_deployments.values();
     state.level() >= Level::V0_4
         && ended.any(|it| Some(&it.deployment.id) == origin && it.outcome == DeploymentOutcome::Cancelled)
-}
-
-/// Whether a rollback has given the app its version. A rollback may also wait for a migration that it does not change.
-fn is_restored(state: &ClusterState, app: &AppRow) -> bool {
-    let origin = app.deployment.as_ref().and_then(|id| state.find_deployment(id));
-    state.level() < Level::V0_4 || origin.is_some_and(|deployment| deployment.is_rollback)
 }
 
 /// Sets the goal of instances and stops their tasks. With `is_final`, an instance that drains before it stops cannot

@@ -150,7 +150,7 @@ impl Shop {
     }
 
     /// The agent pulls images, and confirms the stop of these services. Nothing else ends.
-    fn pass_with_stops_of(&mut self, services: &[&str]) {
+    pub(super) fn pass_with_stops_of(&mut self, services: &[&str]) {
         for _ in 0..10 {
             self.step();
             let mut updates = simulated_agent_updates(&self.cluster.state, self.cluster.now(), |_| true);

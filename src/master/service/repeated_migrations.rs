@@ -1,0 +1,153 @@
+//! Decides which unchanged migrations run again with a request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::authorization;
+use super::project_info::is_stopped;
+use platformd_core::domain::{Access, AppId, AppVersion, Completion, Level, RunSpec, SpecVersion};
+use platformd_core::planner::{
+    Edit, SpecSource, TargetApp, change_app, migrations_to_retry, replaces_instances,
+};
+use platformd_core::state::{AppChange, ClusterState};
+
+/// Lets the apps that must end run again before the `released` apps of their project that depend on them, and on new
+/// directories of their services. Retries those that have failed. Returns warnings.
+pub(super) fn repeat_steps(
+    access: &Access,
+    state: &ClusterState,
+    (edits, released): (&[(AppId, Edit)], &[AppId]),
+    version: SpecVersion,
+    targets: &mut Vec<(AppId, TargetApp)>,
+    changes: &mut Vec<AppChange>,
+) -> Vec<(AppId, String)> {
+    let released: BTreeSet<&AppId> = released.iter().collect();
+    let specs = targets.iter().filter(|(app, _)| released.contains(app));
+    let specs = specs
+        .filter_map(|(app, target)| Some((app, &target.as_ref()?.0)))
+        .filter(|(_, spec)| spec.instances > 0);
+    let steps = specs.flat_map(|(app, spec)| {
+        let dependencies =
+            spec.dependencies.iter().filter_map(|id| state.current(state.apps.key(id.as_str())?));
+        dependencies
+            .filter(|it| it.spec.completion == Some(Completion::Required) && it.app.parent() == app.parent())
+    });
+    // The removal of a restart policy replaces no instance by itself.
+    let revived = targets.iter().filter_map(|(app, target)| {
+        let current = state.current(app).filter(|it| it.spec.restart_policy().is_some())?;
+        let (spec, _) = target.as_ref()?;
+        let must_run = spec.completion.is_none() && spec.restart_policy().is_none();
+        (must_run && state.app_instances(app).any(|row| row.is_finished)).then_some(current)
+    });
+    let steps: Vec<&AppVersion> = steps.collect();
+    let moved = on_new_directories(state, edits, changes);
+    let restarted = to_start_over(state, edits, changes, &steps, &moved);
+    let awaited = super::running_migrations::to_await(state, edits, changes);
+    let steps = steps.into_iter().chain(migrations_to_retry(state, edits)).chain(revived).chain(awaited);
+    let steps = steps.chain(restarted.iter().filter_map(|app| state.current(app)));
+    let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
+    for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
+    {
+        let spec = match targets.iter().find(|(other, _)| other == app) {
+            None => current.clone(),
+            Some((_, Some((spec, is_replaced)))) if !is_replaced || restarted.contains(app) => spec.clone(),
+            // It is removed, or runs again anyway.
+            Some(_) => continue,
+        };
+        // A new version of a stopped app would run nothing, and yet count as one that has worked.
+        if spec.instances == 0 && state.level() >= Level::V0_4 {
+            continue;
+        }
+        // A run that is under way usually does the same work, and must not be interrupted. The upgrade waits for it.
+        if !state.has_running_migration(app) || restarted.contains(app) || state.level() < Level::V0_4 {
+            changes.retain(|change| change.app != *app);
+            changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
+        }
+        targets.retain(|(other, _)| other != app);
+        targets.push((app.clone(), Some((spec, true))));
+    }
+    let is_visible = |app: &AppId| authorization::app(access, state, app).is_ok();
+    let moved = moved.into_iter().filter(|(migration, service)| is_visible(migration) && is_visible(service));
+    moved.filter_map(|(migration, service)| describe_move(state, changes, migration, service)).collect()
+}
+
+/// The migrations whose earlier or present run does not count, since the request changes the data that it has started from.
+fn to_start_over<'a>(
+    state: &ClusterState,
+    edits: &[(AppId, Edit)],
+    changes: &[AppChange],
+    repeated: &[&'a AppVersion],
+    moved: &BTreeMap<&'a AppId, &AppId>,
+) -> BTreeSet<&'a AppId> {
+    let new_version = |app: &AppId| {
+        changes.iter().find(|it| it.app == *app && replaces_instances(state, it))?.content.as_deref()
+    };
+    let follows_changed_migration = |it: &&&AppVersion| {
+        state.has_running_migration(&it.app)
+            && state
+                .migrations_before(&it.app, &it.spec)
+                .iter()
+                .any(|other| new_version(&other.app).is_some())
+    };
+    // The user may have cancelled a migration that the request leaves out, or removed it from the files.
+    let can_run = moved.iter().filter(|(migration, service)| {
+        is_defined(edits, migration) && new_version(service).is_none_or(|it| !is_stopped(&it.spec))
+    });
+    let following = repeated.iter().filter(follows_changed_migration).map(|it| &it.app);
+    following.chain(can_run.map(|(migration, _)| *migration)).collect()
+}
+
+/// `None` if the migration is deleted, or runs because its definition changes.
+fn describe_move(
+    state: &ClusterState,
+    changes: &[AppChange],
+    migration: &AppId,
+    service: &AppId,
+) -> Option<(AppId, String)> {
+    let old = state.current(migration)?;
+    let new = match changes.iter().find(|change| change.app == *migration) {
+        Some(change) => change.content.as_deref()?,
+        None => old,
+    };
+    let text = if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
+        format!(
+            "{migration} does not run on the new directory of {service}; if that is empty, 'platformd {} {migration}' runs it",
+            if is_stopped(&new.spec) { "start" } else { "restart" }
+        )
+    } else if new.spec == old.spec {
+        format!("{migration} runs again, since {service} gets a new directory")
+    } else {
+        return None;
+    };
+    Some((migration.clone(), text))
+}
+
+/// Each migration whose service gets other directories, with that service. It has yet to run on them.
+fn on_new_directories<'a>(
+    state: &'a ClusterState,
+    edits: &'a [(AppId, Edit)],
+    changes: &[AppChange],
+) -> BTreeMap<&'a AppId, &'a AppId> {
+    let mut found: BTreeMap<&AppId, &AppId> = BTreeMap::new();
+    let is_migration = |app: &&AppId| state.current(app).is_some_and(AppVersion::is_migration);
+    for change in changes.iter().filter(|_| state.level() >= Level::V0_4) {
+        let Some((old, new)) = state.current(&change.app).zip(change.content.as_deref()) else { continue };
+        if new.is_service_with_data() && new.spec.moves_data_of(&old.spec) && is_defined(edits, &old.app) {
+            let near = state.apps_in_group(old.app.parent()).chain(edits.iter().map(|(app, _)| app));
+            let dependents =
+                near.filter(is_migration).filter(|it| state.all_dependencies(it).contains(&old.app));
+            found.extend(dependents.map(|migration| (migration, &old.app)));
+        } else if change.same_as.is_some()
+            && let Some(service) = state.service_moved_since_last_run(&old.app)
+            && is_defined(edits, &old.app)
+        {
+            // After an interrupted release, an earlier definition would get its finished instance back.
+            found.entry(&old.app).or_insert(&service.app);
+        }
+    }
+    found
+}
+
+/// Whether the request names the app, other than to restore a version of it.
+fn is_defined(edits: &[(AppId, Edit)], app: &AppId) -> bool {
+    edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_none())
+}

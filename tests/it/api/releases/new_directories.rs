@@ -1,0 +1,170 @@
+//! Migrations whose database gets another directory, which may be empty.
+
+use super::*;
+
+const DONE: &str = "{condition: service_completed_successfully}";
+const RUNS: [(&str, i32); 2] = [("migrate:1", 0), ("seed:1", 0)];
+
+fn define(shop: &Shop) {
+    shop.define(&format!(
+        "  db: {{image: 'db:${{DB:-1}}', restart: always, volumes: ['./${{DIR:-old}}:/data', '/srv/dumps:/dumps:${{DUMPS:-ro}}']}}
+  cache: {{image: 'cache:${{CACHE:-1}}', restart: always}}
+  migrate: {{image: 'migrate:${{MIGRATE:-1}}', depends_on: [db]}}
+  seed: {{image: 'seed:1', depends_on: {{migrate: {DONE}}}}}
+  web: {{image: 'web:$TAG', restart: always, depends_on: {{seed: {DONE}}}}}"
+    ));
+}
+
+async fn released() -> Shop {
+    let mut shop = Shop::at(Level::LATEST);
+    define(&shop);
+    shop.release(1, "").await;
+    shop
+}
+
+/// Its second release is running `seed`.
+async fn seeding() -> Shop {
+    let mut shop = released().await;
+    shop.begin(2).await;
+    shop.run_until("seed");
+    shop
+}
+
+impl Shop {
+    /// Returns when a task of the service's current definition runs.
+    fn run_until(&mut self, service: &str) {
+        loop {
+            self.step();
+            let live = self.live(service);
+            if let Some(row) = live.iter().find(|row| !self.cluster.state.is_outdated(row)) {
+                self.cluster.report_state(&row.id, TaskState::Running);
+                return;
+            }
+            self.cluster.apply_agent_updates();
+            assert!(!self.cluster.state.deployments.is_empty());
+        }
+    }
+}
+
+#[tokio::test]
+async fn migrations_run_again_when_their_database_gets_a_new_directory() {
+    for (variables, runs) in [("DIR=new", 1), ("DB=2", 0), ("DUMPS=rw", 0)] {
+        let mut shop = released().await;
+        shop.edit(1, variables);
+        let text = shop.expect("deploy . --dry-run", &["exit 0"]).await;
+        assert_eq!(
+            text.matches("runs again, since /shop/db gets a new directory").count(),
+            2 * runs,
+            "{text}"
+        );
+        // A repeated request follows the first one.
+        for _ in 0..2 {
+            shop.expect("deploy . --force -d", &["exit 0"]).await;
+        }
+        assert_eq!(shop.run_with(&RUNS), [runs; 2], "{variables}");
+        shop.expect("wait shop", &["exit 0"]).await;
+        shop.expect("deploy . --dry-run --exit-code", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn running_migration_starts_over_if_its_work_would_not_count() {
+    for (tag, variables, migrate) in [(2, "DIR=new", 1), (3, "DIR=new", 1), (3, "MIGRATE=2", 2)] {
+        let mut shop = seeding().await;
+        let seed = shop.live("seed").remove(0);
+        shop.edit(tag, variables);
+        let abort = "/shop/seed is running, and is stopped before it has finished";
+        shop.expect("deploy . --force -d", &[abort, "exit 0"]).await;
+        shop.pass_with_stops_of(&[]);
+        assert!(shop.is_stopping("seed") && !shop.is_stopping("db"), "{variables}");
+        shop.cluster.report_state(&seed.id, TaskState::Killed);
+        assert_eq!(
+            shop.run_with(&[(&format!("migrate:{migrate}"), 0), ("seed:1", 0)]),
+            [1, 1],
+            "{variables}"
+        );
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn running_migration_goes_on_if_it_would_not_run_again() {
+    for (tag, variables) in [(2, "MIGRATE=2"), (3, "DB=2")] {
+        let mut shop = seeding().await;
+        shop.edit(tag, variables);
+        let text = shop.expect("deploy . --force -d", &["exit 0"]).await;
+        shop.pass_with_stops_of(&[]);
+        assert!(!text.contains("is running") && !shop.is_stopping("seed"), "{variables}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn warns_of_a_migration_that_does_not_run_on_a_new_directory() {
+    let mut shop = Shop::at(Level::LATEST);
+    let db = |path: &str| {
+        let volumes = json!([{"containerPath": "/data", "hostPath": path, "mode": "RW"}]);
+        json!({"id": "/shop/db", "container": {"docker": {"image": "db:1"}, "volumes": volumes}})
+    };
+    let migrate = json!({"id": "migrate", "container": {"docker": {"image": "migrate:1"}},
+        "completion": "required", "dependencies": ["db"]});
+    let group = |path: &str| json!({"id": "/shop", "apps": [db(path), migrate]}).to_string();
+    const WARNING: &str = "/shop/migrate does not run on the new directory of /shop/db";
+    for (file, runs) in [(group("/srv/a"), 1), (group("/srv/b"), 1), (db("/srv/c").to_string(), 0)] {
+        shop.write("shop.json", &file);
+        let text = shop.expect("deploy shop.json -d", &["exit 0"]).await;
+        assert_eq!((shop.run_with(&RUNS)[0], text.contains(WARNING)), (runs, runs == 0), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn migration_does_not_count_as_done_if_a_rollback_leaves_the_new_directory() {
+    for end in ["failure", "rollback", "undo"] {
+        let mut shop = released().await;
+        shop.edit(1, "DIR=new\nCACHE=2");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.run_until("db");
+        match end {
+            "failure" => shop.settle(Some("cache")),
+            "rollback" => shop.change("rollback shop", &[]).await,
+            _ => shop.undo_with("keepWriters=true", 200).await,
+        }
+        assert_eq!(shop.run_with(&RUNS), [0, 0], "{end}");
+        shop.expect("wait shop/migrate", &["exit 6"]).await;
+        shop.expect("explain shop/migrate", &["new directory, on which it has not run"]).await;
+
+        shop.edit(1, "DIR=new");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&RUNS), [1, 1], "{end}");
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn migration_counts_as_done_if_its_database_returns_to_the_earlier_directory() {
+    for fails in [true, false] {
+        let mut shop = released().await;
+        shop.edit(2, "DIR=new");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.settle(fails.then_some("db"));
+        if !fails {
+            shop.change("rollback shop --include db", &[]).await;
+        }
+        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        assert!(!shop.cluster.state.has_failed_last_run(&id("migrate")), "{fails}");
+    }
+}
+
+#[tokio::test]
+async fn next_deploy_runs_the_migrations_that_a_cancelled_release_has_left() {
+    for first in ["DIR=new", "DIR=new\nMIGRATE=2"] {
+        let mut shop = released().await;
+        shop.edit(1, first);
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.run_until("db");
+        shop.cancel().await;
+        assert_eq!(shop.run_with(&RUNS), [0, 0], "{first}");
+        shop.edit(1, "DIR=new");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&RUNS), [1, 1], "{first}");
+    }
+}
