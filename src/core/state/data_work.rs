@@ -67,18 +67,6 @@ impl ClusterState {
         first_use(spec).zip(first_use(last)).is_some_and(|(own, last)| own < last)
     }
 
-    /// A service that a migration needs, and that has got other directories since the migration last ran.
-    pub fn service_moved_since_last_run(&self, migration: &AppId) -> Option<&AppVersion> {
-        let current = self.current(migration).filter(|it| it.is_migration())?;
-        // Runs before level 7 were not recorded.
-        let last_run = self.apps.get(migration).and_then(|row| row.last_run.or(row.last_good))?;
-        let needed = self.all_dependencies(&current.app).into_iter().filter_map(|app| self.current(app));
-        needed.filter(|it| it.is_service_with_data()).find(|service| {
-            let then = self.app_versions(&service.app).take_while(|(version, _)| *version <= last_run).last();
-            then.is_some_and(|(_, then)| service.spec.moves_data_of(&then.spec))
-        })
-    }
-
     /// Whether the app is a migration, and a task of its current configuration is live.
     pub fn has_running_migration(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)

@@ -32,6 +32,7 @@ pub mod jobs;
 pub mod joins;
 pub mod kv;
 mod migration_runs;
+mod moved_data;
 mod owner;
 pub mod packed;
 mod project_directories;

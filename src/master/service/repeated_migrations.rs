@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::authorization;
 use super::project_info::is_stopped;
 use platformd_core::domain::{Access, AppId, AppVersion, Completion, Level, RunSpec, SpecVersion};
+use platformd_core::planner::releases::running_version;
 use platformd_core::planner::{
     Edit, SpecSource, TargetApp, change_app, migrations_to_retry, replaces_instances,
 };
@@ -67,7 +68,7 @@ pub(super) fn repeat_steps(
     }
     let is_visible = |app: &AppId| authorization::app(access, state, app).is_ok();
     let moved = moved.into_iter().filter(|(migration, service)| is_visible(migration) && is_visible(service));
-    moved.filter_map(|(migration, service)| describe_move(state, changes, migration, service)).collect()
+    moved.filter_map(|pair| describe_move(state, changes, pair, restarted.contains(pair.0))).collect()
 }
 
 /// The migrations whose earlier or present run does not count, since the request changes the data that it has started from.
@@ -89,19 +90,21 @@ fn to_start_over<'a>(
                 .any(|other| new_version(&other.app).is_some())
     };
     // The user may have cancelled a migration that the request leaves out, or removed it from the files.
+    let is_defined =
+        |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_none());
     let can_run = moved.iter().filter(|(migration, service)| {
-        is_defined(edits, migration) && new_version(service).is_none_or(|it| !is_stopped(&it.spec))
+        is_defined(migration) && new_version(service).is_none_or(|it| !is_stopped(&it.spec))
     });
     let following = repeated.iter().filter(follows_changed_migration).map(|it| &it.app);
     following.chain(can_run.map(|(migration, _)| *migration)).collect()
 }
 
-/// `None` if the migration is deleted, or runs because its definition changes.
+/// `None` if the migration is deleted, or gets another definition.
 fn describe_move(
     state: &ClusterState,
     changes: &[AppChange],
-    migration: &AppId,
-    service: &AppId,
+    (migration, service): (&AppId, &AppId),
+    is_restarted: bool,
 ) -> Option<(AppId, String)> {
     let old = state.current(migration)?;
     let new = match changes.iter().find(|change| change.app == *migration) {
@@ -109,11 +112,11 @@ fn describe_move(
         None => old,
     };
     let text = if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
+        let command = if is_stopped(&new.spec) { "start" } else { "restart" };
         format!(
-            "{migration} does not run on the new directory of {service}; if that is empty, 'platformd {} {migration}' runs it",
-            if is_stopped(&new.spec) { "start" } else { "restart" }
+            "{migration} does not run on the new directory of {service}; if that is empty, 'platformd {command} {migration}' runs it"
         )
-    } else if new.spec == old.spec {
+    } else if is_restarted && new.spec == old.spec {
         format!("{migration} runs again, since {service} gets a new directory")
     } else {
         return None;
@@ -128,26 +131,31 @@ fn on_new_directories<'a>(
     changes: &[AppChange],
 ) -> BTreeMap<&'a AppId, &'a AppId> {
     let mut found: BTreeMap<&AppId, &AppId> = BTreeMap::new();
+    let changes: BTreeMap<&AppId, &AppChange> = changes.iter().map(|change| (&change.app, change)).collect();
     let is_migration = |app: &&AppId| state.current(app).is_some_and(AppVersion::is_migration);
-    for change in changes.iter().filter(|_| state.level() >= Level::V0_4) {
-        let Some((old, new)) = state.current(&change.app).zip(change.content.as_deref()) else { continue };
-        if new.is_service_with_data() && new.spec.moves_data_of(&old.spec) && is_defined(edits, &old.app) {
-            let near = state.apps_in_group(old.app.parent()).chain(edits.iter().map(|(app, _)| app));
-            let dependents =
-                near.filter(is_migration).filter(|it| state.all_dependencies(it).contains(&old.app));
-            found.extend(dependents.map(|migration| (migration, &old.app)));
-        } else if change.same_as.is_some()
-            && let Some(service) = state.service_moved_since_last_run(&old.app)
-            && is_defined(edits, &old.app)
+    for (app, edit) in edits.iter().filter(|_| state.level() >= Level::V0_4) {
+        let goes_back = edit.restored_version().is_some();
+        let new = match changes.get(app) {
+            Some(change) => change.content.as_deref(),
+            // The request finishes a cancelled upgrade, but only follows one that is under way.
+            None => state.current(app).filter(|_| state.app_deployments(app).next().is_none()),
+        };
+        let is_moved = |new: &&AppVersion| {
+            new.is_service_with_data()
+                && running_version(state, app).is_some_and(|(_, old)| new.spec.moves_data_of(&old.spec))
+        };
+        if let Some(new) = new.filter(is_moved) {
+            let near = state.apps_in_group(app.parent()).chain(edits.iter().map(|(app, _)| app));
+            let dependents = near.filter(is_migration).filter(|it| state.all_dependencies(it).contains(app));
+            let unrun = dependents.filter(|migration| !(goes_back && state.has_run_with(migration, new)));
+            found.extend(unrun.map(|migration| (migration, app)));
+        } else if !goes_back
+            && changes.get(app).is_some_and(|change| change.same_as.is_some())
+            && let Some(service) = state.service_moved_since_last_run(app)
         {
             // After an interrupted release, an earlier definition would get its finished instance back.
-            found.entry(&old.app).or_insert(&service.app);
+            found.entry(app).or_insert(&service.app);
         }
     }
     found
-}
-
-/// Whether the request names the app, other than to restore a version of it.
-fn is_defined(edits: &[(AppId, Edit)], app: &AppId) -> bool {
-    edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_none())
 }

@@ -8,7 +8,7 @@ use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{
     Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, replaced_versions,
-    secrets,
+    secrets, skipped_migrations,
 };
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
@@ -52,9 +52,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
     awaited_migrations::record(state, start);
-    if start.is_rollback && state.level() >= Level::V0_4 {
-        fail_skipped_migrations(state, &changes);
-    }
+    skipped_migrations::record(state, start);
     for change in &changes {
         upgrade_pending(state, &change.app);
     }
@@ -80,21 +78,6 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         begin_step(state, &start.id);
     } else {
         end(state, &start.id, DeploymentOutcome::Succeeded, None, record);
-    }
-}
-
-/// A restored migration counts as finished without a run. That must not hide that its database stays on a new directory.
-fn fail_skipped_migrations(state: &mut ClusterState, rollback: &[AppChangeRecord]) {
-    for change in rollback {
-        let Some(service) = state.service_moved_since_last_run(&change.app) else { continue };
-        let before = rollback.iter().find(|it| it.app == service.app).and_then(|it| it.before);
-        let before = before.and_then(|version| state.versions.get(&(service.app.clone(), version)));
-        let is_moved_back = before.is_some_and(|it| service.spec.moves_data_of(&it.spec));
-        if !is_moved_back
-            && let Some(row) = state.apps.get_mut(&change.app).filter(|row| !row.has_unmigrated_data)
-        {
-            row.has_failed_run = true;
-        }
     }
 }
 

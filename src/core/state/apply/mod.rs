@@ -22,6 +22,7 @@ mod releases;
 mod replaced_versions;
 mod rollouts;
 mod secrets;
+mod skipped_migrations;
 mod tasks;
 mod volume_moves;
 mod volumes;

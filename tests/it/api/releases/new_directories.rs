@@ -3,6 +3,7 @@
 use super::*;
 
 const DONE: &str = "{condition: service_completed_successfully}";
+const WARNING: &str = "/shop/migrate does not run on the new directory of /shop/db";
 const RUNS: [(&str, i32); 2] = [("migrate:1", 0), ("seed:1", 0)];
 
 fn define(shop: &Shop) {
@@ -108,7 +109,6 @@ async fn warns_of_a_migration_that_does_not_run_on_a_new_directory() {
     let migrate = json!({"id": "migrate", "container": {"docker": {"image": "migrate:1"}},
         "completion": "required", "dependencies": ["db"]});
     let group = |path: &str| json!({"id": "/shop", "apps": [db(path), migrate]}).to_string();
-    const WARNING: &str = "/shop/migrate does not run on the new directory of /shop/db";
     for (file, runs) in [(group("/srv/a"), 1), (group("/srv/b"), 1), (db("/srv/c").to_string(), 0)] {
         shop.write("shop.json", &file);
         let text = shop.expect("deploy shop.json -d", &["exit 0"]).await;
@@ -167,4 +167,26 @@ async fn next_deploy_runs_the_migrations_that_a_cancelled_release_has_left() {
         shop.expect("deploy . -d", &["exit 0"]).await;
         assert_eq!(shop.run_with(&RUNS), [1, 1], "{first}");
     }
+}
+
+#[tokio::test]
+async fn deploy_repeats_a_migration_that_has_run_before_a_cancelled_move() {
+    let mut shop = released().await;
+    shop.edit(1, "DIR=new");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    shop.cancel().await;
+    shop.change("restart shop/migrate", &[]).await;
+    shop.expect("deploy . -d", &["/shop/migrate runs again", "exit 0"]).await;
+    assert_eq!(shop.run_with(&RUNS), [1, 1]);
+}
+
+#[tokio::test]
+async fn rollback_of_a_database_into_a_directory_without_a_run_warns() {
+    let mut shop = released().await;
+    shop.edit(1, "DIR=new");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    let version = shop.cluster.state.apps.get(&id("db")).unwrap().version;
+    shop.undo().await;
+    shop.change(&format!("rollback shop/db --to {version}"), &[WARNING]).await;
+    assert!(!shop.expect("rollback shop/db -d", &["exit 0"]).await.contains(WARNING));
 }
