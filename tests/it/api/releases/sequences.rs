@@ -23,7 +23,7 @@ const ROUNDS_TO_SETTLE: usize = 80;
 const NAMES: [&str; 5] = ["db", "migrate", "seed", "web", "worker"];
 const MIGRATIONS: [&str; 2] = ["migrate", "seed"];
 const SERVICES: &str = "
-  db: {image: 'db:$DB', restart: always, volumes: ['data:/data'], healthcheck: {test: 'true'}}
+  db: {image: 'db:$DB', restart: always, volumes: ['./data$DIR:/data'], healthcheck: {test: 'true'}}
   migrate: {image: 'migrate:$TAG', depends_on: {db: {condition: service_healthy}}}
   seed: {image: 'seed:$TAG', depends_on: {migrate: {condition: service_completed_successfully}}}
   web:
@@ -136,10 +136,10 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
 }
 
 /// The same project in Marathon's JSON, whose migration is repeated until its upgrade fails.
-fn group(tag: u32, db_tag: u32, starts_migrations: bool) -> Value {
+fn group(tag: u32, (db_tag, directory): (u32, u32), starts_migrations: bool) -> Value {
     let docker = |service: &str, tag: u32| json!({"image": format!("{service}:{tag}")});
     let checks = json!([{"protocol": "COMMAND", "command": {"value": "true"}}]);
-    let volume = json!({"containerPath": "/data", "mode": "RW", "project": "data"});
+    let volume = json!({"containerPath": "/data", "mode": "RW", "project": format!("data{directory}")});
     let db = json!({"docker": docker("db", db_tag), "volumes": [volume]});
     let mut group = json!({"id": "/shop", "apps": [
         {"id": "db", "instances": 1, "cpus": 0.1, "container": db, "healthChecks": checks},
@@ -163,6 +163,10 @@ fn group(tag: u32, db_tag: u32, starts_migrations: bool) -> Value {
 struct Sequence {
     shop: Shop,
     is_json: bool,
+    /// Whether each version of the database has a directory of its own.
+    moves_data: bool,
+    /// Each migration, with each directory on which it has succeeded or a warning has said that it does not run.
+    migrated: BTreeSet<(AppId, u32)>,
     /// The worker needs the migration only through the web app, so deleting that ends its wait.
     was_web_deleted: bool,
     history: Vec<String>,
@@ -202,10 +206,12 @@ impl Drop for Sequence {
 
 impl Sequence {
     /// Returns the fault, and the history that has led to it.
-    async fn find_fault(actions: &[(Action, usize)], is_json: bool) -> Option<(String, Vec<String>)> {
+    async fn find_fault(actions: &[(Action, usize)], seed: u64) -> Option<(String, Vec<String>)> {
         let mut sequence = Self {
             shop: Shop::of(SERVICES),
-            is_json,
+            is_json: seed % 2 == 1,
+            moves_data: seed % 4 >= 2,
+            migrated: BTreeSet::new(),
             was_web_deleted: false,
             history: Vec::new(),
             failed: BTreeSet::new(),
@@ -256,8 +262,10 @@ impl Sequence {
                     Some("db") => has_new_db.then(|| format!("db:{}", self.db_tag)),
                     other => other.map(|service| format!("{service}:{}", self.tag)),
                 });
-                self.shop.edit(self.tag, &format!("DB={}", self.db_tag));
-                self.shop.write("shop.json", &group(self.tag, self.db_tag, *starts_migrations).to_string());
+                let directory = self.db_tag * u32::from(self.moves_data);
+                self.shop.edit(self.tag, &format!("DB={}\nDIR={directory}", self.db_tag));
+                let group = group(self.tag, (self.db_tag, directory), *starts_migrations);
+                self.shop.write("shop.json", &group.to_string());
                 self.command("deploy . --force").await
             }
             Action::Cancel(query) => {
@@ -339,6 +347,9 @@ impl Sequence {
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
         self.may_lose_db |= response.contains("/shop/db goes down");
         for migration in MIGRATIONS {
+            if response.contains(&format!("{} does not run on the new directory", id(migration))) {
+                self.migrated.insert((id(migration), self.directory()));
+            }
             if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
             {
                 self.excused.insert(format!("{migration}:{}", self.tag));
@@ -350,6 +361,11 @@ impl Sequence {
 
     fn image(&self, row: &InstanceRow) -> String {
         self.shop.cluster.state.app_version_of(row).unwrap().spec.image().unwrap().to_owned()
+    }
+
+    /// That of the database's definition.
+    fn directory(&self) -> u32 {
+        tag_of(self.shop.spec("db").image().unwrap()) * u32::from(self.moves_data)
     }
 
     fn defined_images(&self) -> Vec<String> {
@@ -442,7 +458,9 @@ impl Sequence {
                     return Err(format!("{service} runs beside an earlier migration"));
                 }
             }
-            if (service == "db" || MIGRATIONS.contains(&service)) && self.shop.live(service).len() > 1 {
+            let mut rivals = self.shop.live(service);
+            rivals.retain(|other| service != "db" || !self.moves_data || self.image(other) == image);
+            if (service == "db" || MIGRATIONS.contains(&service)) && rivals.len() > 1 {
                 return Err(format!("{service} runs twice"));
             }
         }
@@ -467,6 +485,9 @@ impl Sequence {
                     continue;
                 } else if next == TaskState::Finished {
                     self.succeeded.insert(image.clone());
+                    let running = self.shop.live("db").first().map(|db| tag_of(&self.image(db)));
+                    let directory = running.filter(|_| self.moves_data).unwrap_or(self.directory());
+                    self.migrated.insert((row.app.clone(), directory));
                 } else if next == TaskState::Running && row.app == id("db") {
                     self.last_on_data.insert(row.app.clone(), tag_of(&image));
                 }
@@ -481,8 +502,14 @@ impl Sequence {
         for migration in MIGRATIONS {
             let list = api.get(&format!("/v1/apps?app=/shop/{migration}")).await.expect_status(200).json();
             let has_succeeded = self.succeeded.contains(self.shop.spec(migration).image().unwrap());
-            if list["apps"][0]["status"].as_str().unwrap() == "finished" && !has_succeeded {
+            let is_finished = list["apps"][0]["status"].as_str().unwrap() == "finished";
+            if is_finished && !has_succeeded {
                 return Err(format!("{migration} shows as finished, but has not succeeded"));
+            }
+            let state = &self.shop.cluster.state;
+            let is_settled = state.deployments.is_empty() && !state.has_outdated_instances(&id("db"));
+            if is_finished && is_settled && !self.migrated.contains(&(id(migration), self.directory())) {
+                return Err(format!("{migration} shows as finished, but has not run on this directory"));
             }
         }
         let project = api.get("/v1/projects/shop").await.expect_status(200).json();
@@ -511,13 +538,13 @@ async fn no_sequence_of_commands_skips_a_migration_or_downgrades_data_unannounce
     let (first, end) = seeds.split_once("..").expect("PLATFORMD_RELEASE_SEEDS is no range such as 0..100");
     let mut faults = Vec::new();
     for seed in first.parse().unwrap()..end.parse().unwrap() {
-        let (mut actions, is_json) = (draw_actions(seed), seed % 2 == 1);
+        let mut actions = draw_actions(seed);
         println!("running seed {seed}");
-        let Some(mut found) = Sequence::find_fault(&actions, is_json).await else { continue };
+        let Some(mut found) = Sequence::find_fault(&actions, seed).await else { continue };
         // Leaves out each action that the fault does not need.
         for at in (0..actions.len()).rev() {
             let fewer = [&actions[..at], &actions[at + 1..]].concat();
-            if let Some(again) = Sequence::find_fault(&fewer, is_json).await {
+            if let Some(again) = Sequence::find_fault(&fewer, seed).await {
                 (actions, found) = (fewer, again);
             }
         }
