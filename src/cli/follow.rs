@@ -18,6 +18,7 @@ use super::output::screen::{Progress, Screen};
 use super::{ExitError, FollowFlags, exit_code, old_masters};
 use crate::images::describe_pull;
 use crate::output::{now, print};
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::deployments::{AppDeployment, Upgrade};
 use platformd_core::api_types::failure::FailedTask;
 use platformd_core::api_types::progress::{
@@ -187,7 +188,8 @@ async fn follow_all(
             let problem = unfinished().find_map(|it| it.current_wait(screen.is_live()));
             let problem =
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
-            let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            let why =
+                problem.map(|problem| format!(": {}", problem.trim_end_matches('.'))).unwrap_or_default();
             let next = match unfinished().next() {
                 Some(first) if unfinished().all(|it| it.change.deployment.is_empty()) => {
                     format!("'platformd explain {}' says more", first.change.app)
@@ -202,9 +204,12 @@ async fn follow_all(
         && let Some(failed) = followed.iter().find(|it| it.progress.has_failed_run)
     {
         let id = &failed.change.app;
-        let text = format!(
-            "{id} was rolled back or stopped before it had succeeded; 'platformd explain {id}' says what to do"
-        );
+        let what = if failed.progress.lacks_run {
+            "has not run on the present data"
+        } else {
+            "was rolled back or stopped before it had succeeded"
+        };
+        let text = format!("{id} {what}; 'platformd explain {id}' says what to do");
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;
@@ -410,6 +415,9 @@ impl Followed {
         }
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
+        }
+        if self.progress.lacks_run {
+            return format!("{id}: {}", AppDataInfo::LACKS_RUN);
         }
         if self.progress.has_failed_run {
             return format!(

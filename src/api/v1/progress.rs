@@ -145,6 +145,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         }
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.has_failed_run = state.has_hidden_failed_run(app);
+        progress.lacks_run = progress.has_failed_run && state.only_lacks_run(app);
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);

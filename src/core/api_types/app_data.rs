@@ -29,6 +29,8 @@ pub struct AppDataInfo {
 }
 
 impl AppDataInfo {
+    pub const LACKS_RUN: &str = "it has not run since a service that it needs got another directory";
+
     pub fn describe_abort(migration: &AppId) -> String {
         format!("{migration} is running, and is stopped before it has finished")
     }

@@ -113,6 +113,9 @@ pub struct ChangeProgress {
     /// The migration is back at a version that had finished, after a later run failed or was aborted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
+    /// With `has_failed_run`: no run has failed, but a service that it needs has got another directory since the last one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_run: bool,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.
     pub failure: Option<FailedTask>,
     pub notes: Vec<Note>,

@@ -47,12 +47,9 @@ impl RunSpec {
         self.data().map(|data| data.kind)
     }
 
-    /// Whether it writes to a new directory in place of one of `earlier`, or to its first. One that it merely adds, as for
-    /// dumps, leaves the data where it is.
-    pub fn moves_data_of(&self, earlier: &Self) -> bool {
-        let [old, new]: [BTreeSet<&str>; 2] = [earlier, self]
-            .map(|spec| spec.data().into_iter().flat_map(AppData::shared_directories).collect());
-        !new.is_subset(&old) && (earlier.data().is_none_or(|it| !it.is_written()) || !old.is_subset(&new))
+    /// The directories of its project's volume and of the host that it writes.
+    pub fn data_directories(&self) -> BTreeSet<&str> {
+        self.data().into_iter().flat_map(AppData::shared_directories).collect()
     }
 }
 

@@ -6,7 +6,9 @@ use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_
 use crate::domain::group::is_in_group;
 use crate::domain::release::{RollbackRequest, SecretChoice};
 use crate::domain::{ActionKind, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
-use crate::state::{AppRow, ClusterState, MigrationResult, Release, ReleaseOutcome, StartDeployment};
+use crate::state::{
+    AppRow, ClusterState, MigrationResult, Release, ReleaseOutcome, StartDeployment, replacing_directories,
+};
 
 /// A larger group has no releases, since each names all of its apps.
 const APPS_MAX: usize = 1_000;
@@ -269,7 +271,13 @@ impl Rollback<'_> {
         if spec.diff(&kept) == SpecChange::Replace
             || !images::runs_same(state, app, old.last_config_change, running.last_config_change)
         {
-            let why = if is_writer { "it writes data" } else { "it would run again" };
+            let is_moved =
+                !replacing_directories(&spec.data_directories(), &kept.data_directories()).is_empty();
+            let why = match (is_writer, is_moved) {
+                (true, true) => "it writes data, and so stays in its new directory",
+                (true, false) => "it writes data",
+                (false, _) => "it would run again",
+            };
             self.notes.push((app.clone(), format!("{app} is not rolled back, since {why}; {remedy}")));
         }
         self.add(state, running_version, running, kept);

@@ -22,9 +22,9 @@ impl ClusterState {
         self.effective_spec(row)?.max_attempts()
     }
 
-    /// Whether the latest run of a migration has failed or was aborted, and none follows.
+    /// Whether the latest run of a migration has failed, was aborted or was on other directories, and none follows.
     pub fn has_failed_last_run(&self, app: &AppId) -> bool {
-        self.apps.get(app).is_some_and(|row| row.has_failed_run)
+        (self.apps.get(app).is_some_and(|row| row.has_failed_run) || self.has_unmigrated_directory(app))
             && self.current(app).is_some_and(AppVersion::is_migration)
             && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
     }

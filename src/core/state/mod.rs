@@ -85,6 +85,7 @@ pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
 pub use migration_runs::MigrationResult;
+pub use moved_data::{DataMoves, replacing_directories};
 pub use project_volumes::ProjectVolume;
 pub use pulls::RecordedPull;
 pub use quotas::{QuotaExceeded, RoleLimit};

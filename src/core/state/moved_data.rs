@@ -1,34 +1,76 @@
-//! On which directories of its services a migration has run. A version is also a time, so the histories of both tell.
+//! On which directories of its services a migration has run.
 
-use super::{ClusterState, ReplacedVersion};
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
 use crate::domain::{AppId, AppVersion, SpecVersion};
 
+/// What a migration knows about the services that it needs, since they have started in other directories.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataMoves {
+    /// The directories in use on which it has yet to succeed, each with its service.
+    pub unmigrated: BTreeMap<String, AppId>,
+    /// The directories that a service has left after a successful run, each with the version of that run.
+    pub left: BTreeMap<String, SpecVersion>,
+}
+
+impl DataMoves {
+    pub fn is_empty(&self) -> bool {
+        self.unmigrated.is_empty() && self.left.is_empty()
+    }
+}
+
+/// The directories that take the place of `old` ones, or are the first. One that is merely added, as for dumps, leaves the data
+/// where it is.
+pub fn replacing_directories<'a>(old: &BTreeSet<&str>, new: &BTreeSet<&'a str>) -> Vec<&'a str> {
+    let is_moved = old.is_empty() || old.iter().any(|directory| !new.contains(directory));
+    new.iter().copied().filter(|directory| is_moved && !old.contains(directory)).collect()
+}
+
 impl ClusterState {
-    /// A service that a migration needs, and that has got other directories since the migration last ran.
-    pub fn service_moved_since_last_run(&self, migration: &AppId) -> Option<&AppVersion> {
-        let current = self.current(migration).filter(|it| it.is_migration())?;
-        let last_run = self.last_run(migration)?;
-        let needed = self.all_dependencies(&current.app).into_iter().filter_map(|app| self.current(app));
-        needed.filter(|it| it.is_service_with_data()).find(|service| self.has_moved_since(service, last_run))
+    /// The directories with which a service has last started, or else those of a deleted one with its id.
+    pub fn started_directories(&self, app: &AppId) -> Option<BTreeSet<&str>> {
+        let row = self.apps.get(app);
+        if let Some(row) = row.filter(|row| !row.directories.is_empty()) {
+            return Some(row.directories.iter().map(String::as_str).collect());
+        }
+        let is_deleted = |version: SpecVersion| row.is_none_or(|row| Some(version) < row.created);
+        let stored = self.versions.range_from(&(app.clone(), SpecVersion::default()));
+        let deleted = stored.take_while(|((id, version), _)| id == app && is_deleted(*version));
+        // Starts without data, and those before level 7, are not recorded.
+        let good = row.and_then(|row| self.versions.get(&(app.clone(), row.last_good?)));
+        Some(good.or_else(|| deleted.last().map(|(_, it)| it))?.spec.data_directories())
     }
 
-    /// Whether this version of a service has the directories that it had at some run of the migration.
-    pub fn has_run_with(&self, migration: &AppId, service: &AppVersion) -> bool {
-        let worked = self.app_versions(migration).filter(|(version, _)| {
-            self.replaced_version(migration, *version) == Some(&ReplacedVersion::Worked)
-        });
-        let mut runs = worked.map(|(_, it)| it.last_config_change).chain(self.last_run(migration));
-        runs.any(|time| !self.has_moved_since(service, time))
+    /// Whether the app is a migration that needs `service`, also through other apps. That need not exist yet.
+    pub fn is_migration_of(&self, app: &AppId, service: &AppId) -> bool {
+        let names_service =
+            |it: &AppId| self.current(it).is_some_and(|it| it.spec.dependencies.contains(service.as_str()));
+        self.current(app).is_some_and(AppVersion::is_migration)
+            && (names_service(app)
+                || self.all_dependencies(app).into_iter().any(|it| it == service || names_service(it)))
     }
 
-    /// Runs before level 7 were not recorded.
-    fn last_run(&self, migration: &AppId) -> Option<SpecVersion> {
-        self.apps.get(migration).and_then(|row| row.last_run.or(row.last_good))
+    /// Whether a directory that a service has left has had the migration's current definition, or a later one.
+    pub fn was_left_migrated(&self, migration: &AppId, directory: &str) -> bool {
+        let version = self.apps.get(migration).and_then(|row| row.moves.left.get(directory));
+        let run = version.and_then(|version| self.versions.get(&(migration.clone(), *version)));
+        run.zip(self.current(migration))
+            .is_some_and(|(run, current)| !self.is_older_definition(migration, &run.spec, &current.spec))
     }
 
-    /// False if the version that the service had at that time is not stored any more.
-    fn has_moved_since(&self, service: &AppVersion, time: SpecVersion) -> bool {
-        let then = self.app_versions(&service.app).take_while(|(version, _)| *version <= time).last();
-        then.is_some_and(|(_, then)| service.spec.moves_data_of(&then.spec))
+    /// Whether a migration has yet to run on a new directory of a service, and no deployment is about to run it.
+    pub fn has_unmigrated_directory(&self, migration: &AppId) -> bool {
+        self.apps.get(migration).is_some_and(|row| !row.moves.unmigrated.is_empty())
+            && self.current(migration).is_some_and(|it| it.is_migration() && it.spec.instances > 0)
+            && self.app_deployments(migration).all(|deployment| deployment.is_rollback)
+    }
+
+    /// Whether that is the only reason why [`Self::has_failed_last_run`].
+    pub fn only_lacks_run(&self, migration: &AppId) -> bool {
+        self.has_failed_last_run(migration) && self.apps.get(migration).is_some_and(|row| !row.has_failed_run)
     }
 }

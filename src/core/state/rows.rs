@@ -3,7 +3,7 @@
 //! Field docs name the command that writes the field. Rows are stored in snapshots, so new fields need a
 //! default (docs/internals/state-machine.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -185,6 +185,12 @@ pub struct AppRow {
     /// A migration whose data was restored or lost since its last success (`ChangeRecovery`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unmigrated_data: bool,
+    /// The directories with which a task of a service has last started (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub directories: BTreeSet<String>,
+    /// Of a migration (`RecordStatuses`, `ChangeRecovery`).
+    #[serde(default, skip_serializing_if = "super::DataMoves::is_empty")]
+    pub moves: super::DataMoves,
     /// Migrations that must succeed before the current definition starts, each with the version at which the wait began
     /// (`StartDeployment`, `FinishStep`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

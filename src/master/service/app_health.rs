@@ -96,7 +96,7 @@ fn health<'a>(
     let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
     let is_failing = desired > finished
         && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
-    let has_failed = (row.has_failed_run || instances.has_failed)
+    let has_failed = (row.has_failed_run || instances.has_failed || !row.moves.unmigrated.is_empty())
         && desired > 0
         && current.is_migration()
         && deploying_since.is_none()

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::authorization;
 use super::project_info::is_stopped;
 use platformd_core::domain::{Access, AppId, AppVersion, Completion, Level, RunSpec, SpecVersion};
-use platformd_core::planner::releases::running_version;
 use platformd_core::planner::{
     Edit, SpecSource, TargetApp, change_app, migrations_to_retry, replaces_instances,
 };
-use platformd_core::state::{AppChange, ClusterState};
+use platformd_core::state::{AppChange, ClusterState, replacing_directories};
 
 /// Lets the apps that must end run again before the `released` apps of their project that depend on them, and on new
 /// directories of their services. Retries those that have failed. Returns warnings.
@@ -117,44 +116,48 @@ fn describe_move(
             "{migration} does not run on the new directory of {service}; if that is empty, 'platformd {command} {migration}' runs it"
         )
     } else if is_restarted && new.spec == old.spec {
-        format!("{migration} runs again, since {service} gets a new directory")
+        format!("{migration} runs again, since it has not run on the new directory of {service}")
     } else {
         return None;
     };
     Some((migration.clone(), text))
 }
 
-/// Each migration whose service gets other directories, with that service. It has yet to run on them.
+/// Each migration that has yet to run on the directories that a service has after the request, with that service.
 fn on_new_directories<'a>(
     state: &'a ClusterState,
     edits: &'a [(AppId, Edit)],
     changes: &[AppChange],
 ) -> BTreeMap<&'a AppId, &'a AppId> {
-    let mut found: BTreeMap<&AppId, &AppId> = BTreeMap::new();
     let changes: BTreeMap<&AppId, &AppChange> = changes.iter().map(|change| (&change.app, change)).collect();
-    let is_migration = |app: &&AppId| state.current(app).is_some_and(AppVersion::is_migration);
-    for (app, edit) in edits.iter().filter(|_| state.level() >= Level::V0_4) {
-        let goes_back = edit.restored_version().is_some();
-        let new = match changes.get(app) {
-            Some(change) => change.content.as_deref(),
-            // The request finishes a cancelled upgrade, but only follows one that is under way.
-            None => state.current(app).filter(|_| state.app_deployments(app).next().is_none()),
-        };
-        let is_moved = |new: &&AppVersion| {
-            new.is_service_with_data()
-                && running_version(state, app).is_some_and(|(_, old)| new.spec.moves_data_of(&old.spec))
-        };
-        if let Some(new) = new.filter(is_moved) {
-            let near = state.apps_in_group(app.parent()).chain(edits.iter().map(|(app, _)| app));
-            let dependents = near.filter(is_migration).filter(|it| state.all_dependencies(it).contains(app));
-            let unrun = dependents.filter(|migration| !(goes_back && state.has_run_with(migration, new)));
-            found.extend(unrun.map(|migration| (migration, app)));
-        } else if !goes_back
-            && changes.get(app).is_some_and(|change| change.same_as.is_some())
-            && let Some(service) = state.service_moved_since_last_run(app)
+    let after = |app: &AppId| changes.get(app).map_or(state.current(app), |change| change.content.as_deref());
+    // A repeated request follows the deployment that is running.
+    let is_followed =
+        |app: &AppId| !changes.contains_key(app) && state.app_deployments(app).any(|it| !it.is_rollback);
+    let mut found: BTreeMap<&AppId, &AppId> = BTreeMap::new();
+    for (app, edit) in edits.iter().filter(|(app, _)| state.level() >= Level::V0_4 && !is_followed(app)) {
+        if let Some(new) = after(app).filter(|it| it.is_service_with_data())
+            && let Some(old) = state.started_directories(app)
+            && let entered = replacing_directories(&old, &new.spec.data_directories())
+            && !entered.is_empty()
         {
-            // After an interrupted release, an earlier definition would get its finished instance back.
-            found.entry(app).or_insert(&service.app);
+            let near = state.apps_in_group(app.parent()).chain(edits.iter().map(|(app, _)| app));
+            let dependents = near.filter(|it| state.is_migration_of(it, app));
+            let unrun = dependents
+                .filter(|it| !entered.iter().all(|directory| state.was_left_migrated(it, directory)));
+            found.extend(unrun.map(|migration| (migration, app)));
+        }
+        // The service has moved with an earlier request.
+        let is_run = edit.restored_version().is_none() && after(app).is_some_and(|it| !is_stopped(&it.spec));
+        let mut unmigrated = state.apps.get(app).into_iter().flat_map(|row| &row.moves.unmigrated);
+        let stays = |(directory, service): &(&String, &AppId)| {
+            after(service).is_some_and(|it| it.spec.data_directories().contains(directory.as_str()))
+        };
+        if is_run
+            && !state.has_running_migration(app)
+            && let Some((_, service)) = unmigrated.find(stays)
+        {
+            found.entry(app).or_insert(service);
         }
     }
     found

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::progress::{Note, NoteCode};
 use platformd_core::domain::{AppId, DeploymentId, SpecChange, TaskState, Timestamp};
 use platformd_core::state::{ClusterState, TaskRow};
@@ -75,8 +76,16 @@ pub(super) fn final_exit(state: &ClusterState, app: &AppId, deployment: &str) ->
     let is_done = !state.deployments.contains(&DeploymentId::new(deployment));
     let spec = &state.current(app).filter(|_| is_done)?.spec;
     if spec.instances > 0 && state.has_failed_last_run(app) && !state.is_finished_before_failed_run(app) {
-        let reason = "its last run failed or was aborted; it runs again at the next deploy";
-        return state.app_deployments(app).next().is_none().then(|| reason.to_owned());
+        let reason = if state.only_lacks_run(app) {
+            AppDataInfo::LACKS_RUN
+        } else {
+            "its last run failed or was aborted"
+        };
+        return state
+            .app_deployments(app)
+            .next()
+            .is_none()
+            .then(|| format!("{reason}; it runs again at the next deploy"));
     }
     let policy = spec.restart_policy()?;
     let task =

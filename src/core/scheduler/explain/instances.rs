@@ -140,11 +140,13 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
 }
 
 fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
+    if state.only_lacks_run(app) {
+        return Some(
+            "A service that it needs has got another directory, on which it has not run. Deploy it again, or roll that service back."
+                .to_owned(),
+        );
+    }
     state.has_hidden_failed_run(app).then(|| {
-        if state.service_moved_since_last_run(app).is_some() {
-            return "A service that it needs has got a new directory, on which it has not run. Deploy it again, or roll \
-                    that service back.".to_owned();
-        }
         if !state.is_finished_before_failed_run(app) {
             return "Its last run failed or was aborted. Check the data that it may have changed. Then deploy it \
                     again, or start its project if that is stopped. If it must not run, delete it.".to_owned();
@@ -157,7 +159,7 @@ fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
 }
 
 fn skipped_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    if state.is_migration_withheld(app) {
+    if state.is_migration_withheld(app) && !state.only_lacks_run(app) {
         return Some(
             "This version has not run, and the run of an earlier one failed or was aborted. Check the data that it may have \
              changed. Then deploy it again."

@@ -8,15 +8,15 @@ use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{
     Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, replaced_versions,
-    secrets, skipped_migrations,
+    secrets,
 };
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
-    AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment,
-    Event, GroupChanges, Refusal, RequestResult, RequestRow, SecretChange, StartDeployment,
+    AppChange, AppChangeRecord, AppRow, ClusterState, DataMoves, DeploymentOutcome, DeploymentRow,
+    EndedDeployment, Event, GroupChanges, Refusal, RequestResult, RequestRow, SecretChange, StartDeployment,
 };
 
 /// Number of ended deployments that are kept.
@@ -52,7 +52,6 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
     awaited_migrations::record(state, start);
-    skipped_migrations::record(state, start);
     for change in &changes {
         upgrade_pending(state, &change.app);
     }
@@ -286,6 +285,8 @@ fn record_change(
             has_failed_run: false,
             last_run: None,
             has_unmigrated_data: false,
+            directories: BTreeSet::new(),
+            moves: DataMoves::default(),
             awaited_migrations: BTreeMap::new(),
         });
         row.version = version;

@@ -29,6 +29,7 @@ pub(super) fn record_task_end(
             }
             if let Some(app) = state.apps.get_mut(&row.app) {
                 app.has_failed_run = false;
+                app.moves.unmigrated.clear();
                 // While the app is held, a run that ends has worked on the replaced data.
                 app.has_unmigrated_data &= state.recoveries.held_apps.contains(&row.app);
             }

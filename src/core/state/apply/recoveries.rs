@@ -198,6 +198,7 @@ fn hold_apps(state: &mut ClusterState, owner: &AppId) {
             && let Some(row) = state.apps.get_mut(&app)
         {
             row.has_unmigrated_data = true;
+            row.moves.left.clear();
         }
         state.recoveries.held_apps.insert(app, owner.clone());
     }

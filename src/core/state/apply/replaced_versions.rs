@@ -19,7 +19,7 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
         }
         let replaced = if state.awaits_migration(app) || is_unfinished {
             ReplacedVersion::Unmigrated(state.lacked_migrations(app, version))
-        } else if state.is_last_good(app) && state.service_moved_since_last_run(app).is_none() {
+        } else if state.is_last_good(app) {
             ReplacedVersion::Worked
         } else {
             continue;

@@ -188,6 +188,10 @@ fn record_status(
         record_health(row, &before.health, record);
     }
     let (app, version) = (row.app.clone(), row.version);
+    // Before the new version can become the last good one.
+    if to == TaskState::Running && from != to {
+        super::data_moves::record_start(state, &instance);
+    }
     if is_first_ready {
         last_good::keep_ready_writer(state, &app, version);
         record_progress(state, &app);

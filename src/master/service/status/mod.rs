@@ -29,6 +29,7 @@ pub use self::stored_images::LackingBlobs;
 use super::app_health::health_from_tallies;
 use super::{AppHealth, InstanceTallies};
 use platformd_base::store::View;
+use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
@@ -250,7 +251,7 @@ fn app_problem(
         }),
         state.describe_awaited_migration(app),
         (health.failure.is_none() && state.has_failed_last_run(app))
-            .then(|| "its last run failed or was aborted, and may have changed data".to_owned()),
+            .then(|| if state.only_lacks_run(app) { AppDataInfo::LACKS_RUN.to_owned() } else { "its last run failed or was aborted, and may have changed data".to_owned() }),
         is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {

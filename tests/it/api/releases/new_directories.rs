@@ -4,6 +4,7 @@ use super::*;
 
 const DONE: &str = "{condition: service_completed_successfully}";
 const WARNING: &str = "/shop/migrate does not run on the new directory of /shop/db";
+const NOT_RUN: &str = "it has not run since a service that it needs got another directory";
 const RUNS: [(&str, i32); 2] = [("migrate:1", 0), ("seed:1", 0)];
 
 fn define(shop: &Shop) {
@@ -54,7 +55,7 @@ async fn migrations_run_again_when_their_database_gets_a_new_directory() {
         shop.edit(1, variables);
         let text = shop.expect("deploy . --dry-run", &["exit 0"]).await;
         assert_eq!(
-            text.matches("runs again, since /shop/db gets a new directory").count(),
+            text.matches("runs again, since it has not run on the new directory").count(),
             2 * runs,
             "{text}"
         );
@@ -100,7 +101,7 @@ async fn running_migration_goes_on_if_it_would_not_run_again() {
 }
 
 #[tokio::test]
-async fn warns_of_a_migration_that_does_not_run_on_a_new_directory() {
+async fn migration_that_a_request_leaves_out_is_failed_until_it_has_run() {
     let mut shop = Shop::at(Level::LATEST);
     let db = |path: &str| {
         let volumes = json!([{"containerPath": "/data", "hostPath": path, "mode": "RW"}]);
@@ -108,11 +109,16 @@ async fn warns_of_a_migration_that_does_not_run_on_a_new_directory() {
     };
     let migrate = json!({"id": "migrate", "container": {"docker": {"image": "migrate:1"}},
         "completion": "required", "dependencies": ["db"]});
-    let group = |path: &str| json!({"id": "/shop", "apps": [db(path), migrate]}).to_string();
-    for (file, runs) in [(group("/srv/a"), 1), (group("/srv/b"), 1), (db("/srv/c").to_string(), 0)] {
-        shop.write("shop.json", &file);
+    let group = |path: &str| json!({"id": "/shop", "apps": [db(path), migrate]});
+    for (file, runs) in [(group("/srv/a"), 1), (group("/srv/b"), 1), (db("/srv/c"), 0), (group("/srv/c"), 1)]
+    {
+        shop.write("shop.json", &file.to_string());
         let text = shop.expect("deploy shop.json -d", &["exit 0"]).await;
         assert_eq!((shop.run_with(&RUNS)[0], text.contains(WARNING)), (runs, runs == 0), "{text}");
+        for (line, report) in [("ps shop", "failed"), ("status", NOT_RUN), ("wait shop/migrate", NOT_RUN)] {
+            let text = shop.expect(line, &[]).await;
+            assert_eq!(text.contains(report), runs == 0, "{line}: {text}");
+        }
     }
 }
 
@@ -125,12 +131,12 @@ async fn migration_does_not_count_as_done_if_a_rollback_leaves_the_new_directory
         shop.run_until("db");
         match end {
             "failure" => shop.settle(Some("cache")),
-            "rollback" => shop.change("rollback shop", &[]).await,
+            "rollback" => shop.change("rollback shop", &["stays in its new directory"]).await,
             _ => shop.undo_with("keepWriters=true", 200).await,
         }
         assert_eq!(shop.run_with(&RUNS), [0, 0], "{end}");
         shop.expect("wait shop/migrate", &["exit 6"]).await;
-        shop.expect("explain shop/migrate", &["new directory, on which it has not run"]).await;
+        shop.expect("explain shop/migrate", &["another directory, on which it has not run"]).await;
 
         shop.edit(1, "DIR=new");
         shop.expect("deploy . -d", &["exit 0"]).await;
@@ -189,4 +195,48 @@ async fn rollback_of_a_database_into_a_directory_without_a_run_warns() {
     shop.undo().await;
     shop.change(&format!("rollback shop/db --to {version}"), &[WARNING]).await;
     assert!(!shop.expect("rollback shop/db -d", &["exit 0"]).await.contains(WARNING));
+}
+
+#[tokio::test]
+async fn return_to_a_migrated_directory_runs_nothing() {
+    for line in ["rollback shop/db", "rollback shop --include db", "deploy ."] {
+        for failing in [None, Some("cache")] {
+            let mut shop = released().await;
+            shop.edit(1, "DIR=new\nCACHE=2");
+            shop.expect("deploy . -d", &["exit 0"]).await;
+            shop.run_until("db");
+            shop.settle(failing);
+            shop.edit(1, "");
+            let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+            assert!(!text.contains("new directory of"), "{line}: {text}");
+            assert_eq!(shop.run_with(&RUNS), [0, 0], "{line} {failing:?}");
+            assert!(!shop.cluster.state.has_failed_last_run(&id("migrate")), "{line} {failing:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn return_to_a_directory_shows_the_run_that_it_lacks() {
+    for (is_aborted, lacking) in [(true, "seed"), (false, "migrate")] {
+        let mut shop = if is_aborted { seeding().await } else { released().await };
+        shop.edit(2, if is_aborted { "DIR=new" } else { "DIR=new\nMIGRATE=2" });
+        shop.expect("deploy . --force -d", &["exit 0"]).await;
+        shop.pass_with_stops_of(&["seed"]);
+        shop.settle(None);
+        shop.change("rollback shop/db", &[&format!("/shop/{lacking} does not run on the new directory")])
+            .await;
+        let failed = ["migrate", "seed"].map(|it| shop.cluster.state.has_failed_last_run(&id(it)));
+        assert_eq!(failed, [!is_aborted, is_aborted]);
+    }
+}
+
+#[tokio::test]
+async fn migrations_run_again_when_a_deleted_database_returns_in_a_new_directory() {
+    for (variables, runs) in [("DIR=new", 1), ("", 0)] {
+        let mut shop = released().await;
+        shop.change("delete shop/db", &[]).await;
+        shop.edit(1, variables);
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        assert_eq!(shop.run_with(&RUNS), [runs; 2], "{variables}");
+    }
 }

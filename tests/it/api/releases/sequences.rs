@@ -165,7 +165,9 @@ struct Sequence {
     is_json: bool,
     /// Whether each version of the database has a directory of its own.
     moves_data: bool,
-    /// Each migration, with each directory on which it has succeeded or a warning has said that it does not run.
+    /// The one in which the database has last started.
+    directory: u32,
+    /// Each migration, with each directory on which it has succeeded.
     migrated: BTreeSet<(AppId, u32)>,
     /// The worker needs the migration only through the web app, so deleting that ends its wait.
     was_web_deleted: bool,
@@ -211,6 +213,7 @@ impl Sequence {
             shop: Shop::of(SERVICES),
             is_json: seed % 2 == 1,
             moves_data: seed % 4 >= 2,
+            directory: 0,
             migrated: BTreeSet::new(),
             was_web_deleted: false,
             history: Vec::new(),
@@ -347,9 +350,6 @@ impl Sequence {
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
         self.may_lose_db |= response.contains("/shop/db goes down");
         for migration in MIGRATIONS {
-            if response.contains(&format!("{} does not run on the new directory", id(migration))) {
-                self.migrated.insert((id(migration), self.directory()));
-            }
             if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
             {
                 self.excused.insert(format!("{migration}:{}", self.tag));
@@ -361,11 +361,6 @@ impl Sequence {
 
     fn image(&self, row: &InstanceRow) -> String {
         self.shop.cluster.state.app_version_of(row).unwrap().spec.image().unwrap().to_owned()
-    }
-
-    /// That of the database's definition.
-    fn directory(&self) -> u32 {
-        tag_of(self.shop.spec("db").image().unwrap()) * u32::from(self.moves_data)
     }
 
     fn defined_images(&self) -> Vec<String> {
@@ -477,6 +472,9 @@ impl Sequence {
                 let (image, next) = (self.image(row), statuses[0].1.state);
                 if next != TaskState::Killed && task.status.state != TaskState::Running {
                     self.shop.cluster.start_unready(&row.id);
+                    if row.app == id("db") && row.is_counted() && self.moves_data {
+                        self.directory = tag_of(&image);
+                    }
                     continue;
                 } else if row.app == self.delay.0 && self.delay.1 > 0 {
                     continue;
@@ -485,9 +483,7 @@ impl Sequence {
                     continue;
                 } else if next == TaskState::Finished {
                     self.succeeded.insert(image.clone());
-                    let running = self.shop.live("db").first().map(|db| tag_of(&self.image(db)));
-                    let directory = running.filter(|_| self.moves_data).unwrap_or(self.directory());
-                    self.migrated.insert((row.app.clone(), directory));
+                    self.migrated.insert((row.app.clone(), self.directory));
                 } else if next == TaskState::Running && row.app == id("db") {
                     self.last_on_data.insert(row.app.clone(), tag_of(&image));
                 }
@@ -506,9 +502,7 @@ impl Sequence {
             if is_finished && !has_succeeded {
                 return Err(format!("{migration} shows as finished, but has not succeeded"));
             }
-            let state = &self.shop.cluster.state;
-            let is_settled = state.deployments.is_empty() && !state.has_outdated_instances(&id("db"));
-            if is_finished && is_settled && !self.migrated.contains(&(id(migration), self.directory())) {
+            if is_finished && !self.migrated.contains(&(id(migration), self.directory)) {
                 return Err(format!("{migration} shows as finished, but has not run on this directory"));
             }
         }
