@@ -88,8 +88,18 @@ pub(super) fn unrepeated(
     let of_new =
         new_dependents(state, edits, changes).into_iter().flat_map(before).filter(|it| it.spec.instances > 0);
     let needed = started.flat_map(before).chain(of_new).map(|it| &it.app);
+    // The directory that lacks its run is about to be left.
+    let is_left_behind = |id: &AppId| {
+        let mut unmigrated = state.apps.get(id).into_iter().flat_map(|row| &row.moves.unmigrated);
+        state.only_lacks_run(id)
+            && unmigrated.all(|(directory, service)| {
+                let new = changes.iter().find(|it| it.app == *service).and_then(|it| it.content.as_deref());
+                new.is_some_and(|it| !it.spec.data_directories().contains(directory.as_str()))
+            })
+    };
     let is_unrepeated = |id: &&AppId| {
         state.has_failed_last_run(id)
+            && !is_left_behind(id)
             && plan.steps.iter().flat_map(|step| &step.actions).all(|action| action.app != **id)
             && authorization::app(access, state, id).is_ok()
     };
