@@ -188,8 +188,7 @@ async fn follow_all(
             let problem = unfinished().find_map(|it| it.current_wait(screen.is_live()));
             let problem =
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
-            let why =
-                problem.map(|problem| format!(": {}", problem.trim_end_matches('.'))).unwrap_or_default();
+            let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             let next = match unfinished().next() {
                 Some(first) if unfinished().all(|it| it.change.deployment.is_empty()) => {
                     format!("'platformd explain {}' says more", first.change.app)

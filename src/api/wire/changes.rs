@@ -22,9 +22,11 @@ const FIELDS_MAX: usize = 100;
 const DANGERS_MAX: usize = 100;
 
 pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response: &mut DeployResponse) {
+    // As dangers, they are confirmed before anything changes.
+    response.warnings.retain(|warning| !preview.dangers.contains(&warning.message));
+    response.dangers.extend(preview.dangers.iter().cloned());
     for change in &preview.apps {
         let app = &change.app;
-        // As dangers, they are confirmed before anything changes.
         let of_ports = change.spec.as_ref().map(|spec| port_warnings(state, spec)).unwrap_or_default();
         response.warnings.retain(|warning| !of_ports.contains(&warning.message));
         response.dangers.extend(of_ports.iter().map(|text| format!("{app}: {text}")));

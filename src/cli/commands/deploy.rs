@@ -138,6 +138,7 @@ pub(crate) async fn deploy(
         return follow(master, &old_masters::deploy(master, &documents, force).await?, follow_flags).await;
     }
     let mut warnings = warnings_in(&response.body);
+    warnings.retain(|warning| !confirmed.contains(&warning.message));
     print_warnings(&directory.take_warnings(&mut warnings))?;
     print_warnings(&documents.describe_warnings(&warnings, Scope::DEFINITIONS))?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {

@@ -54,6 +54,8 @@ pub struct Preview {
     pub locked_by: Vec<DeploymentId>,
     /// See [`StartedDeployment::warnings`].
     pub warnings: Vec<(AppId, String)>,
+    /// Those of `warnings` that a user confirms beforehand.
+    pub dangers: Vec<String>,
 }
 
 pub struct AppPreview {
@@ -129,6 +131,7 @@ impl ClusterService {
             restores: edits.release.and_then(|release| release.about.restores),
             groups: edits.groups,
             warnings: planned.warnings,
+            dangers: planned.dangers,
             locked_by: locks.map(|row| row.id.clone()).collect(),
         })
     }

@@ -112,6 +112,8 @@ pub(super) struct Planned {
     /// See [`StartedDeployment::app`].
     pub(super) requested: Option<AppVersion>,
     pub(super) warnings: Vec<(AppId, String)>,
+    /// Those of `warnings` that a user confirms beforehand.
+    pub(super) dangers: Vec<String>,
     /// Apps that the last steps delete. They are not in `changes`.
     pub(super) removed_last: BTreeSet<AppId>,
 }
@@ -139,6 +141,7 @@ pub(super) fn plan(
         created: false,
         requested: None,
         warnings: edits.notes.clone(),
+        dangers: Vec::new(),
         removed_last: BTreeSet::new(),
     };
     let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
@@ -245,7 +248,7 @@ pub(super) fn plan(
             && state.apps.get(app).is_some_and(|row| row.rollout.is_some());
         targets.push((app.clone(), Some((spec, is_replaced || is_resumed))));
     }
-    let repeated = super::repeated_migrations::repeat_steps(
+    let moves = super::repeated_migrations::repeat_steps(
         access,
         state,
         (&edits.apps, &released),
@@ -253,7 +256,8 @@ pub(super) fn plan(
         &mut targets,
         &mut planned.changes,
     );
-    planned.warnings.extend(repeated);
+    planned.dangers.extend(moves.repeated.iter().map(|(_, text)| text.clone()));
+    planned.warnings.extend(moves.repeated.into_iter().chain(moves.omitted));
     super::rollbacks::check_migrations(access, state, edits, &planned.changes)?;
     super::cancelled_upgrades::resume(
         access,

@@ -10,8 +10,16 @@ use platformd_core::planner::{
 };
 use platformd_core::state::{AppChange, ClusterState, replacing_directories};
 
+/// Warnings about the unchanged migrations of services that get other directories.
+#[derive(Default)]
+pub(super) struct MoveNotes {
+    pub(super) omitted: Vec<(AppId, String)>,
+    /// The user confirms these, since the directory may be a copy that has had the migration.
+    pub(super) repeated: Vec<(AppId, String)>,
+}
+
 /// Lets the apps that must end run again before the `released` apps of their project that depend on them, and on new
-/// directories of their services. Retries those that have failed. Returns warnings.
+/// directories of their services. Retries those that have failed.
 pub(super) fn repeat_steps(
     access: &Access,
     state: &ClusterState,
@@ -19,7 +27,7 @@ pub(super) fn repeat_steps(
     version: SpecVersion,
     targets: &mut Vec<(AppId, TargetApp)>,
     changes: &mut Vec<AppChange>,
-) -> Vec<(AppId, String)> {
+) -> MoveNotes {
     let released: BTreeSet<&AppId> = released.iter().collect();
     let specs = targets.iter().filter(|(app, _)| released.contains(app));
     let specs = specs
@@ -66,8 +74,31 @@ pub(super) fn repeat_steps(
         targets.push((app.clone(), Some((spec, true))));
     }
     let is_visible = |app: &AppId| authorization::app(access, state, app).is_ok();
-    let moved = moved.into_iter().filter(|(migration, service)| is_visible(migration) && is_visible(service));
-    moved.filter_map(|pair| describe_move(state, changes, pair, restarted.contains(pair.0))).collect()
+    let mut notes = MoveNotes::default();
+    for (migration, service) in moved.into_iter().filter(|(one, other)| is_visible(one) && is_visible(other))
+    {
+        let Some((old, new)) = state.current(migration).zip(after(state, changes, migration)) else {
+            continue;
+        };
+        if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
+            let command = if is_stopped(&new.spec) { "start" } else { "restart" };
+            let text = format!(
+                "{migration} does not run on the new directory of {service}; 'platformd {command} {migration}' runs it"
+            );
+            notes.omitted.push((migration.clone(), text));
+        } else if restarted.contains(migration) && new.spec == old.spec {
+            let text =
+                format!("{migration} runs again, since it has not run on the new directory of {service}");
+            notes.repeated.push((migration.clone(), text));
+        }
+    }
+    notes
+}
+
+/// `None` if the app is deleted.
+fn after<'a>(state: &'a ClusterState, changes: &'a [AppChange], app: &AppId) -> Option<&'a AppVersion> {
+    let change = changes.iter().find(|change| change.app == *app);
+    change.map_or(state.current(app), |change| change.content.as_deref())
 }
 
 /// The migrations whose earlier or present run does not count, since the request changes the data that it has started from.
@@ -78,49 +109,19 @@ fn to_start_over<'a>(
     repeated: &[&'a AppVersion],
     moved: &BTreeMap<&'a AppId, &AppId>,
 ) -> BTreeSet<&'a AppId> {
-    let new_version = |app: &AppId| {
-        changes.iter().find(|it| it.app == *app && replaces_instances(state, it))?.content.as_deref()
-    };
+    let is_replaced = |app: &AppId| changes.iter().any(|it| it.app == *app && replaces_instances(state, it));
     let follows_changed_migration = |it: &&&AppVersion| {
         state.has_running_migration(&it.app)
-            && state
-                .migrations_before(&it.app, &it.spec)
-                .iter()
-                .any(|other| new_version(&other.app).is_some())
+            && state.migrations_before(&it.app, &it.spec).iter().any(|other| is_replaced(&other.app))
     };
     // The user may have cancelled a migration that the request leaves out, or removed it from the files.
     let is_defined =
         |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_none());
     let can_run = moved.iter().filter(|(migration, service)| {
-        is_defined(migration) && new_version(service).is_none_or(|it| !is_stopped(&it.spec))
+        is_defined(migration) && after(state, changes, service).is_some_and(|it| !is_stopped(&it.spec))
     });
     let following = repeated.iter().filter(follows_changed_migration).map(|it| &it.app);
     following.chain(can_run.map(|(migration, _)| *migration)).collect()
-}
-
-/// `None` if the migration is deleted, or gets another definition.
-fn describe_move(
-    state: &ClusterState,
-    changes: &[AppChange],
-    (migration, service): (&AppId, &AppId),
-    is_restarted: bool,
-) -> Option<(AppId, String)> {
-    let old = state.current(migration)?;
-    let new = match changes.iter().find(|change| change.app == *migration) {
-        Some(change) => change.content.as_deref()?,
-        None => old,
-    };
-    let text = if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
-        let command = if is_stopped(&new.spec) { "start" } else { "restart" };
-        format!(
-            "{migration} does not run on the new directory of {service}; if that is empty, 'platformd {command} {migration}' runs it"
-        )
-    } else if is_restarted && new.spec == old.spec {
-        format!("{migration} runs again, since it has not run on the new directory of {service}")
-    } else {
-        return None;
-    };
-    Some((migration.clone(), text))
 }
 
 /// Each migration that has yet to run on the directories that a service has after the request, with that service.

@@ -234,7 +234,13 @@ fn app_problem(
         states.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
     let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
     let is_run_by_next_deploy = health.status == AppStatus::Failed
-        && state.current(app).is_some_and(|current| current.spec.max_attempts().is_some());
+        && (state.current(app).is_some_and(|current| current.spec.max_attempts().is_some())
+            || state.has_unmigrated_directory(app));
+    let failed_run = if state.only_lacks_run(app) {
+        AppDataInfo::LACKS_RUN
+    } else {
+        "its last run failed or was aborted, and may have changed data"
+    };
     let down_since = health.since.filter(|_| health.problem == Some(ProblemCode::AppDown));
     let causes = [
         down_since.map(|at| {
@@ -250,8 +256,7 @@ fn app_problem(
             )
         }),
         state.describe_awaited_migration(app),
-        (health.failure.is_none() && state.has_failed_last_run(app))
-            .then(|| if state.only_lacks_run(app) { AppDataInfo::LACKS_RUN.to_owned() } else { "its last run failed or was aborted, and may have changed data".to_owned() }),
+        (health.failure.is_none() && state.has_failed_last_run(app)).then(|| failed_run.to_owned()),
         is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {

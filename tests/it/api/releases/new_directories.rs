@@ -17,6 +17,17 @@ fn define(shop: &Shop) {
     ));
 }
 
+fn json_db(path: &str) -> Value {
+    let volumes = json!([{"containerPath": "/data", "hostPath": path, "mode": "RW"}]);
+    json!({"id": "/shop/db", "container": {"docker": {"image": "db:1"}, "volumes": volumes}})
+}
+
+fn json_group(path: &str) -> Value {
+    let migrate = json!({"id": "migrate", "container": {"docker": {"image": "migrate:1"}},
+        "completion": "required", "dependencies": ["db"]});
+    json!({"id": "/shop", "apps": [json_db(path), migrate]})
+}
+
 async fn released() -> Shop {
     let mut shop = Shop::at(Level::LATEST);
     define(&shop);
@@ -103,15 +114,12 @@ async fn running_migration_goes_on_if_it_would_not_run_again() {
 #[tokio::test]
 async fn migration_that_a_request_leaves_out_is_failed_until_it_has_run() {
     let mut shop = Shop::at(Level::LATEST);
-    let db = |path: &str| {
-        let volumes = json!([{"containerPath": "/data", "hostPath": path, "mode": "RW"}]);
-        json!({"id": "/shop/db", "container": {"docker": {"image": "db:1"}, "volumes": volumes}})
-    };
-    let migrate = json!({"id": "migrate", "container": {"docker": {"image": "migrate:1"}},
-        "completion": "required", "dependencies": ["db"]});
-    let group = |path: &str| json!({"id": "/shop", "apps": [db(path), migrate]});
-    for (file, runs) in [(group("/srv/a"), 1), (group("/srv/b"), 1), (db("/srv/c"), 0), (group("/srv/c"), 1)]
-    {
+    for (file, runs) in [
+        (json_group("/srv/a"), 1),
+        (json_group("/srv/b"), 1),
+        (json_db("/srv/c"), 0),
+        (json_group("/srv/c"), 1),
+    ] {
         shop.write("shop.json", &file.to_string());
         let text = shop.expect("deploy shop.json -d", &["exit 0"]).await;
         assert_eq!((shop.run_with(&RUNS)[0], text.contains(WARNING)), (runs, runs == 0), "{text}");
@@ -238,5 +246,53 @@ async fn migrations_run_again_when_a_deleted_database_returns_in_a_new_directory
         shop.edit(1, variables);
         shop.expect("deploy . -d", &["exit 0"]).await;
         assert_eq!(shop.run_with(&RUNS), [runs; 2], "{variables}");
+    }
+}
+
+#[tokio::test]
+async fn asks_on_a_terminal_before_a_migration_runs_again() {
+    if !has_programs(&["script"]) {
+        return;
+    }
+    let mut shop = released().await;
+    let before = shop.cluster.state.index;
+    shop.edit(1, "DIR=copy");
+    shop.expect("tty deploy . -d", &["/shop/seed runs again", "[y/N]", "exit 1"]).await;
+    assert_eq!(shop.cluster.state.index, before);
+}
+
+#[tokio::test]
+async fn migration_does_not_run_while_its_moved_database_is_stopped() {
+    let mut shop = Shop::at(Level::LATEST);
+    let deploy = async |shop: &mut Shop, path: &str| {
+        shop.write("shop.json", &json_group(path).to_string());
+        shop.expect("deploy shop.json -d", &["exit 0"]).await
+    };
+    deploy(&mut shop, "/srv/a").await;
+    shop.settle(None);
+    shop.change("stop shop", &[]).await;
+    for _ in 0..2 {
+        assert!(deploy(&mut shop, "/srv/b").await.contains(WARNING));
+        assert_eq!(shop.run_with(&RUNS), [0, 0]);
+    }
+    shop.change("start shop", &[WARNING]).await;
+    shop.expect("wait shop/migrate", &[NOT_RUN, "exit 6"]).await;
+}
+
+#[tokio::test]
+async fn new_version_is_warned_of_a_missing_run_unless_the_database_goes_back() {
+    for (line, warns) in [("update shop/web -e X=1", true), ("deploy .", false)] {
+        let mut shop = released().await;
+        shop.edit(1, "DIR=new\nCACHE=2");
+        shop.expect("deploy . -d", &["exit 0"]).await;
+        shop.run_until("db");
+        shop.settle(Some("cache"));
+        shop.edit(2, "");
+        let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+        assert_eq!(
+            text.contains("/shop/migrate has failed, and does not run again"),
+            warns,
+            "{line}: {text}"
+        );
     }
 }
