@@ -149,7 +149,8 @@ fn on_new_directories<'a>(
             found.extend(unrun.map(|migration| (migration, app)));
         }
         // The service has moved with an earlier request.
-        let is_run = edit.restored_version().is_none() && after(app).is_some_and(|it| !is_stopped(&it.spec));
+        let is_run = edit.restored_version().is_none()
+            && after(app).is_some_and(|it| it.is_migration() && !is_stopped(&it.spec));
         let mut unmigrated = state.apps.get(app).into_iter().flat_map(|row| &row.moves.unmigrated);
         let stays = |(directory, service): &(&String, &AppId)| {
             after(service).is_some_and(|it| it.spec.data_directories().contains(directory.as_str()))

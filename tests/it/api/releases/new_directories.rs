@@ -296,3 +296,15 @@ async fn new_version_is_warned_of_a_missing_run_unless_the_database_goes_back() 
         );
     }
 }
+
+#[tokio::test]
+async fn app_that_is_no_migration_any_more_lacks_no_run() {
+    let mut shop = Shop::at(Level::LATEST);
+    let mut service = json_group("/srv/b");
+    service["apps"][1].as_object_mut().unwrap().remove("completion");
+    for file in [json_group("/srv/a"), json_db("/srv/b"), service] {
+        shop.write("shop.json", &file.to_string());
+        shop.change("deploy shop.json", &[]).await;
+    }
+    shop.expect("deploy shop.json --dry-run --exit-code", &["exit 0"]).await;
+}
