@@ -2,6 +2,7 @@
 //! that relocate.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::Intent;
 use super::advance::create;
@@ -12,8 +13,11 @@ use super::kill_selection::victims;
 use super::relocate::relocate;
 use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
-use crate::domain::{AppId, InstanceId, Timestamp};
+use crate::domain::{AppId, InstanceId, Level, Timestamp};
 use crate::state::{ClusterState, InstanceRow};
+
+/// The end of a migration changes nothing in the service that waits for it, so that would not be checked again.
+const MIGRATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reconciliation {
@@ -127,9 +131,12 @@ fn reconcile_rows(
         unreachable.add(state, &app_instances, target, now, new_id);
         unhealthy.add(state, &app_instances, target, now);
         let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
-        timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
+        let must_wait = target == 0 && !locked.contains(app) && serves_stopping_migration(state, app);
+        let next_checks =
+            next_checks.into_iter().flatten().chain(must_wait.then(|| now.plus(MIGRATION_CHECK_INTERVAL)));
+        timeouts.extend(next_checks.min().map(|at| (app.clone(), at)));
         intents.extend(match agents {
-            _ if locked.contains(app) => Vec::new(),
+            _ if must_wait || locked.contains(app) => Vec::new(),
             _ if is_held => drop_unready_surplus(state, app, &app_instances),
             Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
             None => reconcile_app(state, app, &app_instances, new_id),
@@ -146,6 +153,18 @@ fn reconcile_rows(
         all.push(Intent::StopTasks { tasks: overdue, reason: "the deadline for draining its agent passed" });
     }
     Reconciliation { intents: all, next_check_at }
+}
+
+/// The steps of a stop end a migration before its database. That order must hold after they were cancelled, too.
+fn serves_stopping_migration(state: &ClusterState, app: &AppId) -> bool {
+    let is_stopping = |migration: &&AppId| {
+        state.current(migration).is_some_and(|it| it.spec.instances == 0)
+            && state.app_instances(migration).any(|row| row.is_live() && !is_unreachable(row))
+    };
+    state.level() >= Level::V0_4
+        && state.is_running_service_with_data(app)
+        && app.project().is_some()
+        && state.apps_in_group(app.parent()).filter(is_stopping).any(|it| state.is_migration_of(it, app))
 }
 
 fn locked_apps(state: &ClusterState) -> BTreeSet<&AppId> {

@@ -373,3 +373,14 @@ async fn rollback_of_the_database_takes_back_a_migration_whose_earlier_run_was_s
         shop.expect("ps shop", &["failed"]).await;
     }
 }
+
+#[tokio::test]
+async fn database_outlasts_its_migration_even_if_their_stop_is_cancelled() {
+    let mut shop = migrating_shop("").await;
+    shop.expect("stop shop --force -d", &[ABORT, "exit 0"]).await;
+    shop.cancel().await;
+    shop.pass_with_stops_of(&[]);
+    assert_eq!(["migrate", "db"].map(|it| shop.is_stopping(it)), [true, false]);
+    shop.pass_with_stops_of(&["migrate"]);
+    assert!(shop.is_stopping("db"));
+}
