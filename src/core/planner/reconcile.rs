@@ -2,7 +2,6 @@
 //! that relocate.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::Intent;
 use super::advance::create;
@@ -15,9 +14,6 @@ use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
 use crate::domain::{AppId, InstanceId, Level, Timestamp};
 use crate::state::{ClusterState, InstanceRow};
-
-/// The end of a migration changes nothing in the service that waits for it, so that would not be checked again.
-const MIGRATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reconciliation {
@@ -55,8 +51,8 @@ pub struct Reconciler {
     timeouts: BTreeMap<AppId, Timestamp>,
     /// Apps to check when agents change.
     on_every_agent: BTreeSet<AppId>,
-    /// Apps to check in each pass, because they lack instances until the agent of a volume takes tasks again.
-    awaiting_volumes: Vec<AppId>,
+    /// Apps to check in each pass, because they wait for something else: the agent of a volume, or the stop of a migration.
+    waiting: Vec<AppId>,
 }
 
 impl Reconciler {
@@ -86,8 +82,9 @@ impl Reconciler {
         for app in &apps {
             self.timeouts.remove(app);
         }
-        apps.extend(self.awaiting_volumes.drain(..));
-        self.awaiting_volumes.extend(apps.iter().filter(|app| awaits_volume(state, app)).cloned());
+        apps.extend(self.waiting.drain(..));
+        let is_waiting = |app: &&AppId| awaits_volume(state, app) || awaits_stop_of_migration(state, app);
+        self.waiting.extend(apps.iter().filter(is_waiting).cloned());
         let rows = apps.iter().map(|app| (app, state.app_instances(app).collect())).collect();
         let reconciliation = reconcile_rows(state, rows, &mut self.timeouts, now, new_id);
         self.checked = state.clone();
@@ -99,6 +96,19 @@ fn awaits_volume(state: &ClusterState, app: &AppId) -> bool {
     let counted = || state.app_instances(app).filter(|row| row.is_counted()).count();
     !state.stopped_with_volumes(app).is_empty()
         && state.target_count(app).is_some_and(|target| counted() < target as usize)
+}
+
+/// The steps of a stop end a migration before its database. That order must hold after they were cancelled, too.
+fn awaits_stop_of_migration(state: &ClusterState, app: &AppId) -> bool {
+    let is_stopping = |app: &AppId| {
+        state.current(app).is_some_and(|it| it.spec.instances == 0)
+            && state.app_instances(app).any(|row| row.is_live() && !is_unreachable(row))
+    };
+    is_stopping(app)
+        && state.level() >= Level::V0_4
+        && state.is_running_service_with_data(app)
+        && app.project().is_some()
+        && state.apps_in_group(app.parent()).any(|it| is_stopping(it) && state.is_migration_of(it, app))
 }
 
 /// Checks the apps in `rows`, which has all of their instances, and adds their next timeouts to `timeouts`.
@@ -131,12 +141,9 @@ fn reconcile_rows(
         unreachable.add(state, &app_instances, target, now, new_id);
         unhealthy.add(state, &app_instances, target, now);
         let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
-        let must_wait = target == 0 && !locked.contains(app) && serves_stopping_migration(state, app);
-        let next_checks =
-            next_checks.into_iter().flatten().chain(must_wait.then(|| now.plus(MIGRATION_CHECK_INTERVAL)));
-        timeouts.extend(next_checks.min().map(|at| (app.clone(), at)));
+        timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
         intents.extend(match agents {
-            _ if must_wait || locked.contains(app) => Vec::new(),
+            _ if locked.contains(app) || awaits_stop_of_migration(state, app) => Vec::new(),
             _ if is_held => drop_unready_surplus(state, app, &app_instances),
             Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
             None => reconcile_app(state, app, &app_instances, new_id),
@@ -153,18 +160,6 @@ fn reconcile_rows(
         all.push(Intent::StopTasks { tasks: overdue, reason: "the deadline for draining its agent passed" });
     }
     Reconciliation { intents: all, next_check_at }
-}
-
-/// The steps of a stop end a migration before its database. That order must hold after they were cancelled, too.
-fn serves_stopping_migration(state: &ClusterState, app: &AppId) -> bool {
-    let is_stopping = |migration: &&AppId| {
-        state.current(migration).is_some_and(|it| it.spec.instances == 0)
-            && state.app_instances(migration).any(|row| row.is_live() && !is_unreachable(row))
-    };
-    state.level() >= Level::V0_4
-        && state.is_running_service_with_data(app)
-        && app.project().is_some()
-        && state.apps_in_group(app.parent()).filter(is_stopping).any(|it| state.is_migration_of(it, app))
 }
 
 fn locked_apps(state: &ClusterState) -> BTreeSet<&AppId> {
