@@ -349,6 +349,16 @@ fn invalid(app: &AppId, violations: Vec<Violation>, edits: &Edits) -> ServiceErr
     })
 }
 
+/// The app's version once `changes` are recorded. `None` if it then does not exist.
+pub(super) fn version_after<'a>(
+    state: &'a ClusterState,
+    changes: &'a [AppChange],
+    app: &AppId,
+) -> Option<&'a AppVersion> {
+    let change = changes.iter().find(|change| change.app == *app);
+    change.map_or(state.current(app), |change| change.content.as_deref())
+}
+
 /// The definition that the client sent, unless the edit uses a stored one.
 pub(super) fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
     match edit {

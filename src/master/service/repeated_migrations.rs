@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization;
+use super::edits::version_after;
 use super::project_info::is_stopped;
 use platformd_core::domain::{Access, AppId, AppVersion, Completion, Level, RunSpec, SpecVersion};
 use platformd_core::planner::{
@@ -77,7 +78,7 @@ pub(super) fn repeat_steps(
     let mut notes = MoveNotes::default();
     for (migration, service) in moved.into_iter().filter(|(one, other)| is_visible(one) && is_visible(other))
     {
-        let Some((old, new)) = state.current(migration).zip(after(state, changes, migration)) else {
+        let Some((old, new)) = state.current(migration).zip(version_after(state, changes, migration)) else {
             continue;
         };
         if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
@@ -93,12 +94,6 @@ pub(super) fn repeat_steps(
         }
     }
     notes
-}
-
-/// `None` if the app is deleted.
-fn after<'a>(state: &'a ClusterState, changes: &'a [AppChange], app: &AppId) -> Option<&'a AppVersion> {
-    let change = changes.iter().find(|change| change.app == *app);
-    change.map_or(state.current(app), |change| change.content.as_deref())
 }
 
 /// The migrations whose earlier or present run does not count, since the request changes the data that it has started from.
@@ -118,7 +113,8 @@ fn to_start_over<'a>(
     let is_defined =
         |app: &AppId| edits.iter().any(|(id, edit)| id == app && edit.restored_version().is_none());
     let can_run = moved.iter().filter(|(migration, service)| {
-        is_defined(migration) && after(state, changes, service).is_some_and(|it| !is_stopped(&it.spec))
+        is_defined(migration)
+            && version_after(state, changes, service).is_some_and(|it| !is_stopped(&it.spec))
     });
     let following = repeated.iter().filter(follows_changed_migration).map(|it| &it.app);
     following.chain(can_run.map(|(migration, _)| *migration)).collect()

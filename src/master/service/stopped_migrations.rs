@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::cancelled_upgrades::refusal;
+use super::edits::version_after;
 use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
 use platformd_core::api_types::app_data::AppDataInfo;
@@ -25,8 +26,7 @@ pub(super) fn check(
     for new in new_dependents(state, edits, changes) {
         for migration in state.needed_migrations(&new.app, &new.spec) {
             let (app, id) = (&new.app, &migration.app);
-            let change = changes.iter().find(|change| change.app == *id);
-            let after = change.map_or(Some(migration), |change| change.content.as_deref());
+            let after = version_after(state, changes, id);
             let Some(stopped) = after.filter(|it| it.is_migration() && it.spec.instances == 0) else {
                 continue;
             };
@@ -93,7 +93,7 @@ pub(super) fn unrepeated(
         let mut unmigrated = state.apps.get(id).into_iter().flat_map(|row| &row.moves.unmigrated);
         state.only_lacks_run(id)
             && unmigrated.all(|(directory, service)| {
-                let new = changes.iter().find(|it| it.app == *service).and_then(|it| it.content.as_deref());
+                let new = version_after(state, changes, service);
                 new.is_some_and(|it| !it.spec.data_directories().contains(directory.as_str()))
             })
     };
@@ -114,10 +114,7 @@ pub(super) fn stopped_dependencies(
     state: &ClusterState,
     changes: &[AppChange],
 ) -> Vec<(AppId, String)> {
-    let after = |id: &AppId| match changes.iter().find(|change| change.app == *id) {
-        Some(change) => change.content.as_deref(),
-        None => state.current(id),
-    };
+    let after = |id: &AppId| version_after(state, changes, id);
     let replaced = changes.iter().filter(|change| replaces_instances(state, change));
     let runs = replaced.filter_map(|change| change.content.as_deref());
     let warn = |migration: &AppVersion| {
