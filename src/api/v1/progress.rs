@@ -143,6 +143,11 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         if progress.outcome == Outcome::Cancelled && state.is_held_for_good(app) {
             progress.reason = state.describe_awaited_migration(app);
         }
+        if progress.outcome == Outcome::Cancelled
+            && let Some(failed) = state.blocking_migration(app)
+        {
+            progress.reason = Some(format!("it does not run while {failed} has not succeeded"));
+        }
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.has_failed_run = state.has_hidden_failed_run(app);
         progress.lacks_run = progress.has_failed_run && state.only_lacks_run(app);
@@ -232,7 +237,9 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
                         .app_instances(app)
                         .any(|it| !state.is_outdated(it) && (it.has_failed || it.retries.is_some())),
             must_end: current.is_migration(),
-            is_skipped: state.is_migration_skipped(app) || state.is_held_for_good(app),
+            is_skipped: state.is_migration_skipped(app)
+                || state.is_held_for_good(app)
+                || state.blocking_migration(app).is_some(),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }

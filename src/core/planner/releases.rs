@@ -248,7 +248,7 @@ impl Rollback<'_> {
                 && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
             {
                 let effect = if state.apps.get(app).is_some_and(|row| row.has_unmigrated_data) {
-                    "and runs, since it has not succeeded on the restored data"
+                    "and runs, since it has not succeeded on the present data"
                 } else {
                     "but does not run; the data stays as it is"
                 };

@@ -31,6 +31,7 @@ pub mod invariants;
 pub mod jobs;
 pub mod joins;
 pub mod kv;
+mod migrated_volumes;
 mod migration_runs;
 mod moved_data;
 mod owner;

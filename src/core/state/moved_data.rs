@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 use crate::domain::{AppId, AppVersion, SpecVersion};
 
-/// What a migration knows about the services that it needs, since they have started in other directories.
+/// What a migration knows about the services that it needs, since they have started in other directories or lost their volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataMoves {
@@ -15,11 +15,14 @@ pub struct DataMoves {
     pub unmigrated: BTreeMap<String, AppId>,
     /// The directories that a service has left after a successful run, each with the version of that run.
     pub left: BTreeMap<String, SpecVersion>,
+    /// The apps and projects whose volume is gone, while no service needs a new one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub emptied: BTreeSet<AppId>,
 }
 
 impl DataMoves {
     pub fn is_empty(&self) -> bool {
-        self.unmigrated.is_empty() && self.left.is_empty()
+        self.unmigrated.is_empty() && self.left.is_empty() && self.emptied.is_empty()
     }
 }
 

@@ -173,7 +173,7 @@ impl ClusterState {
         let members = self.apps_in_group(group).filter(|app| app.parent() == group && *app != owner);
         let (mut found, mut others): (Vec<&AppVersion>, Vec<&AppVersion>) =
             members.filter_map(|app| self.current(app)).partition(|it| match is_app {
-                true => it.is_migration() && depends_on(it, owner),
+                true => self.is_migration_of(&it.app, owner),
                 false => it.is_migration() || it.spec.needs_project_volume(),
             });
         let mut visited = 0;
@@ -218,7 +218,14 @@ impl ClusterState {
         };
         let dependencies =
             held.spec.dependencies.iter().filter_map(|id| self.current(self.apps.key(id.as_str())?));
-        dependencies.filter(|it| it.app.parent() == app.parent()).find(is_awaited).map(|it| &it.app)
+        let in_group = dependencies.filter(|it| it.app.parent() == app.parent());
+        // An app between a migration and its database, such as a pool, serves all the time.
+        let all = if held.is_migration() { self.all_dependencies(&held.app) } else { BTreeSet::new() };
+        let on_new_data = all.into_iter().filter_map(|other| self.current(other)).filter(|it| {
+            let has_volume = it.volume_owner().as_ref() == Some(&**owner);
+            it.app != *app && (has_volume || self.recoveries.held_apps.contains(&it.app))
+        });
+        in_group.chain(on_new_data).find(is_awaited).map(|it| &it.app)
     }
 
     /// Whether an instance of `version` must not start, because its data is not on the disk or is being replaced. `own` is

@@ -134,7 +134,7 @@ fn follow_recoveries(
     follow(&mut view.running, &old.running, &new.running, |owner, row| covered(scope, owner, row));
     follow(&mut view.ended, &old.ended, &new.ended, |_, row| covered(scope, &row.owner, row));
     follow(&mut view.lost, &old.lost, &new.lost, |_, row| covered(scope, &row.owner, row));
-    follow(&mut view.held_apps, &old.held_apps, &new.held_apps, |_, owner| covered(scope, owner, owner));
+    follow(&mut view.held_apps, &old.held_apps, &new.held_apps, |app, owner| covered(scope, app, owner));
 }
 
 fn follow_frameworks(scope: &Scope, view: &mut Frameworks, old: &Frameworks, new: &Frameworks) {

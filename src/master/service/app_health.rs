@@ -82,7 +82,10 @@ fn health<'a>(
     unknown_tasks: usize,
     now: Timestamp,
 ) -> AppHealth<'a> {
-    let InstanceTally { running, finished, .. } = *instances;
+    // Its finished instance is about data that is gone.
+    let is_held = !instances.has_live && state.is_held_migration(&row.id);
+    let InstanceTally { running, finished, serving, .. } = *instances;
+    let (running, finished, serving) = if is_held { (0, 0, 0) } else { (running, finished, serving) };
     let desired = current.spec.instances as usize;
 
     let backoff = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
@@ -103,7 +106,7 @@ fn health<'a>(
         && !instances.has_live
         && instances.pending_since.is_none();
     // After a rollback, the finished instance of the earlier version is still there.
-    let ready = if has_failed { 0 } else { instances.serving.min(desired) };
+    let ready = if has_failed { 0 } else { serving.min(desired) };
     // Nothing replaces it, so other replicas must not hide it.
     let has_failed =
         has_failed || !current.is_migration() && deploying_since.is_none() && instances.has_failed;
@@ -129,6 +132,8 @@ fn health<'a>(
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
         _ if desired > 0 && finished >= desired => (None, None),
+        // It runs when its database is started.
+        AppStatus::Pending if is_held && !state.waits_to_migrate(&row.id) => (None, None),
         // The brake names the number of agents that it waits for.
         _ if instances.has_unconfirmed => (None, None),
         AppStatus::Failing | AppStatus::Failed => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),

@@ -257,7 +257,7 @@ pub(super) fn plan(
         &mut planned.changes,
     );
     planned.dangers.extend(moves.repeated.iter().map(|(_, text)| text.clone()));
-    planned.warnings.extend(moves.repeated.into_iter().chain(moves.omitted));
+    planned.warnings.extend(moves.repeated.into_iter().chain(moves.omitted).chain(moves.emptied));
     super::rollbacks::check_migrations(access, state, edits, &planned.changes)?;
     super::cancelled_upgrades::resume(
         access,

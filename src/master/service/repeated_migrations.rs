@@ -11,12 +11,14 @@ use platformd_core::planner::{
 };
 use platformd_core::state::{AppChange, ClusterState, replacing_directories};
 
-/// Warnings about the unchanged migrations of services that get other directories.
+/// Warnings about the unchanged migrations of services that get other directories or volumes.
 #[derive(Default)]
 pub(super) struct MoveNotes {
     pub(super) omitted: Vec<(AppId, String)>,
     /// The user confirms these, since the directory may be a copy that has had the migration.
     pub(super) repeated: Vec<(AppId, String)>,
+    /// These need no question, since the volume is known to be empty.
+    pub(super) emptied: Vec<(AppId, String)>,
 }
 
 /// Lets the apps that must end run again before the `released` apps of their project that depend on them, and on new
@@ -91,6 +93,13 @@ pub(super) fn repeat_steps(
             let text =
                 format!("{migration} runs again, since it has not run on the new directory of {service}");
             notes.repeated.push((migration.clone(), text));
+        }
+    }
+    for (migration, owner) in state.migrations_on_new_volumes(changes) {
+        let is_run = version_after(state, changes, migration).is_some_and(|it| !is_stopped(&it.spec));
+        if is_run && is_visible(migration) {
+            let text = format!("{migration} runs again, since the earlier volume of {owner} is gone");
+            notes.emptied.push((migration.clone(), text));
         }
     }
     notes

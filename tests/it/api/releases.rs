@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod converted;
+mod empty_volumes;
 mod interrupted;
 mod lifecycle;
 mod mounts;

@@ -59,9 +59,13 @@ impl InstanceCounts {
         let reachable = || live.iter().filter(|row| is_reachable(row));
         let running = reachable().filter(|row| has_started(row)).count();
         let pending = count_pending(state, app);
+        let rows = state.app_instances(app);
+        let finished =
+            rows.filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row)).count();
+        let to_repeat = if state.waits_to_migrate(app) { finished } else { 0 };
         Self {
             desired: state.current(app).map_or(0, |app_version| app_version.spec.instances),
-            pending: pending.missing,
+            pending: pending.missing + to_repeat,
             replacements: pending.replacements,
             running,
             starting: reachable().count().saturating_sub(running),
@@ -73,10 +77,7 @@ impl InstanceCounts {
                 .count(),
             below_min_ready: reachable().filter(|row| is_below_min_ready(state, row, now)).count(),
             unknown: unknown_tasks(state, app),
-            finished: state
-                .app_instances(app)
-                .filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row))
-                .count(),
+            finished: finished - to_repeat,
         }
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{
-    Recorder, awaited_migrations, is_repeated, last_good, project_volumes, releases, replaced_versions,
-    secrets,
+    Recorder, awaited_migrations, empty_volumes, is_repeated, last_good, project_volumes, releases,
+    replaced_versions, secrets,
 };
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
@@ -47,11 +47,13 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     }
     state.last_version = state.last_version.max(start.version);
     replaced_versions::record(state, start);
+    empty_volumes::record_deletions(state, start);
     let changes: Vec<AppChangeRecord> =
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
     awaited_migrations::record(state, start);
+    empty_volumes::record_returns(state, start);
     for change in &changes {
         upgrade_pending(state, &change.app);
     }

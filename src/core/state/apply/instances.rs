@@ -2,7 +2,7 @@
 
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
-use super::{awaited_migrations, owner};
+use super::{awaited_migrations, empty_volumes, owner};
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Level, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
@@ -169,9 +169,14 @@ fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
 pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Recorder) {
     for id in ids {
         let is_detached = state.instances.get(id).is_some_and(|row| row.is_detached());
+        let with_volumes = state.instances.get(id).filter(|row| row.has_volumes && state.has_app(row));
+        let owner = with_volumes.map(|row| row.app.clone());
         forget_volumes(state, id);
         if is_detached {
             remove(state, id, record);
+        }
+        if let Some(owner) = owner {
+            empty_volumes::record_end(state, &owner);
         }
     }
 }

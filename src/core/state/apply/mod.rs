@@ -10,6 +10,7 @@ mod clock;
 mod data_moves;
 mod deployments;
 mod drains;
+mod empty_volumes;
 mod failures;
 mod frameworks;
 mod images;

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use super::{Recorder, awaited_migrations, frameworks, jobs, replaced_versions, tasks};
+use super::{Recorder, awaited_migrations, empty_volumes, frameworks, jobs, replaced_versions, tasks};
 use crate::domain::{AppId, AppVersion, Goal, InstanceId, Level, Owner, RunSpec, TaskState};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -36,6 +36,7 @@ pub(super) fn record_task_end(
             super::rollouts::record_progress(state, &row.app);
             if state.current(&row.app).is_some_and(AppVersion::is_migration) {
                 record_last_run(state, row);
+                empty_volumes::record_success(state, &row.app);
                 replaced_versions::record_run(state, &row.app);
                 awaited_migrations::release_dependents(state, &row.app);
             }

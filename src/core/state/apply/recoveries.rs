@@ -1,6 +1,8 @@
 //! Applies the steps of a recovery, and records lost volumes.
 
-use super::{Recorder, project_volumes, tasks, volume_moves, volumes};
+use std::collections::BTreeSet;
+
+use super::{Recorder, empty_volumes, project_volumes, tasks, volume_moves, volumes};
 use crate::domain::{AgentId, AppId, AppVersion, InstanceId, TaskId, TaskState, TaskStatus};
 use crate::state::event::InstanceChange;
 use crate::state::{
@@ -176,7 +178,7 @@ fn end(state: &mut ClusterState, row: Recovery, phase: RecoveryPhase) {
 fn record_loss(state: &mut ClusterState, agent: &AgentId, volume: &InstanceId) {
     let Some(owner) = volume.parse_app().filter(|_| !state.recoveries.lost.contains(volume)) else { return };
     // An empty database needs its migrations, too.
-    if state.apps_to_restart(&owner).iter().any(|it| it.is_migration()) {
+    if state.migrations_on_volume(&owner).next().is_some() {
         hold_apps(state, &owner);
     }
     let (hostname, backup) = (state.agent_name(agent).to_owned(), state.newest_backup(volume).cloned());
@@ -190,8 +192,9 @@ fn forget_losses(state: &mut ClusterState, volumes: &[InstanceId]) {
     }
 }
 
-fn hold_apps(state: &mut ClusterState, owner: &AppId) {
-    let apps: Vec<AppId> = state.apps_to_restart(owner).iter().map(|it| it.app.clone()).collect();
+pub(super) fn hold_apps(state: &mut ClusterState, owner: &AppId) {
+    let in_group = state.apps_to_restart(owner).into_iter().map(|it| &it.app);
+    let apps: BTreeSet<AppId> = in_group.chain(state.migrations_on_volume(owner)).cloned().collect();
     for app in apps {
         end_backoff(state, &app);
         if state.current(&app).is_some_and(AppVersion::is_migration)
@@ -203,6 +206,9 @@ fn hold_apps(state: &mut ClusterState, owner: &AppId) {
         state.recoveries.held_apps.insert(app, owner.clone());
     }
     end_backoff(state, owner);
+    if state.apps_of_volume(owner).iter().any(|it| !it.is_migration()) {
+        empty_volumes::forget(state, owner);
+    }
 }
 
 /// Failures without the data say nothing about the next start.

@@ -1,6 +1,7 @@
 //! `restart`, `depends_on`, `container_name` and `replicas`.
 
 use platformd::domain::{Exit, TaskStatus};
+use platformd::planner::recoveries::plan_starts;
 use platformd::state::InstanceRow;
 
 use super::*;
@@ -59,6 +60,10 @@ impl Shop {
 
     pub(super) fn step(&mut self) {
         self.cluster.advance_time(Duration::from_secs(2));
+        let released: Vec<Command> = plan_starts(&self.cluster.state).into_iter().map(Into::into).collect();
+        if !released.is_empty() {
+            self.cluster.record(released);
+        }
         self.cluster.plan();
         self.cluster.place();
     }

@@ -45,7 +45,7 @@ async fn seeding() -> Shop {
 
 impl Shop {
     /// Returns when a task of the service's current definition runs.
-    fn run_until(&mut self, service: &str) {
+    pub(super) fn run_until(&mut self, service: &str) {
         loop {
             self.step();
             let live = self.live(service);

@@ -1,0 +1,83 @@
+//! Lets migrations run again when a service gets an empty volume under the name of one that they have run on.
+//!
+//! While a service needs the volume, its apps are held as after a restore. Without one, a run could only fail, so the
+//! migrations remember the volume until a service needs it again.
+
+use std::collections::BTreeSet;
+
+use super::recoveries::hold_apps;
+use crate::domain::{AppId, Level, VOLUME_PATHS_MAX};
+use crate::state::{ClusterState, StartDeployment};
+
+/// Call this after a project, or an instance of an app, has given up its volume.
+pub(super) fn record_end(state: &mut ClusterState, owner: &AppId) {
+    // A replica gets its data from the others.
+    if state.level() < Level::V0_4 || has_own_volumes(state, owner) {
+        return;
+    }
+    let migrations: Vec<AppId> = state.migrations_on_volume(owner).cloned().collect();
+    if state.apps_of_volume(owner).iter().all(|it| it.is_migration()) {
+        migrations.iter().for_each(|migration| remember(state, migration, owner));
+    } else if !migrations.is_empty() {
+        hold_apps(state, owner);
+    }
+}
+
+/// Call this before the changes of a deployment, which may also delete the apps between a migration and its database.
+pub(super) fn record_deletions(state: &mut ClusterState, start: &StartDeployment) {
+    let deleted = start.changes.iter().filter(|change| change.content.is_none()).map(|change| &change.app);
+    let owners: Vec<&AppId> = deleted.filter(|app| has_own_volumes(state, app)).collect();
+    if state.level() < Level::V0_4 || owners.is_empty() {
+        return;
+    }
+    for migration in state.migrations().cloned().collect::<Vec<AppId>>() {
+        for owner in &owners {
+            if state.is_migration_on_volume(&migration, owner) {
+                remember(state, &migration, owner);
+            }
+        }
+    }
+}
+
+/// Call this after the changes of a deployment.
+pub(super) fn record_returns(state: &mut ClusterState, start: &StartDeployment) {
+    let migrations = state.migrations_on_new_volumes(&start.changes);
+    let owners: BTreeSet<AppId> = migrations.into_iter().map(|(_, owner)| owner.clone()).collect();
+    for owner in &owners {
+        // A deletion that is cancelled in time keeps the volumes.
+        if !has_own_volumes(state, owner) {
+            hold_apps(state, owner);
+        }
+        forget(state, owner);
+    }
+}
+
+/// A migration that mounts the volume of its project makes a new one by itself.
+pub(super) fn record_success(state: &mut ClusterState, migration: &AppId) {
+    if let Some(project) = migration.project().filter(|project| state.project_volumes.contains(project))
+        && let Some(row) = state.apps.get_mut(migration)
+    {
+        row.moves.emptied.remove(&project);
+    }
+}
+
+pub(super) fn forget(state: &mut ClusterState, owner: &AppId) {
+    let rows = state.apps.values().filter(|row| row.moves.emptied.contains(owner));
+    for migration in rows.map(|row| row.id.clone()).collect::<Vec<AppId>>() {
+        if let Some(row) = state.apps.get_mut(&migration) {
+            row.moves.emptied.remove(owner);
+        }
+    }
+}
+
+fn has_own_volumes(state: &ClusterState, app: &AppId) -> bool {
+    state.app_instances(app).any(|row| row.has_volumes && state.has_app(row))
+}
+
+fn remember(state: &mut ClusterState, migration: &AppId, owner: &AppId) {
+    let Some(row) = state.apps.get_mut(migration) else { return };
+    if row.moves.emptied.len() >= VOLUME_PATHS_MAX {
+        row.moves.emptied.pop_first();
+    }
+    row.moves.emptied.insert(owner.clone());
+}
