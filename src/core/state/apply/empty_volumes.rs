@@ -26,7 +26,8 @@ pub(super) fn record_end(state: &mut ClusterState, owner: &AppId) {
 /// Call this before the changes of a deployment, which may also delete the apps between a migration and its database.
 pub(super) fn record_deletions(state: &mut ClusterState, start: &StartDeployment) {
     let deleted = start.changes.iter().filter(|change| change.content.is_none()).map(|change| &change.app);
-    let owners: Vec<&AppId> = deleted.filter(|app| has_own_volumes(state, app)).collect();
+    let is_resident = |app: &&AppId| state.current(app).is_some_and(|it| it.spec.is_resident());
+    let owners: Vec<&AppId> = deleted.filter(is_resident).collect();
     if state.level() < Level::V0_4 || owners.is_empty() {
         return;
     }

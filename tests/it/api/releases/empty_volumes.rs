@@ -79,6 +79,20 @@ async fn migrations_run_again_when_a_deleted_database_returns_without_its_volume
 }
 
 #[tokio::test]
+async fn migration_that_has_failed_without_its_deleted_database_runs_when_that_returns() {
+    let mut apps = plain_apps();
+    apps[1]["upgradeStrategy"] = json!({"maxAttempts": 1});
+    let mut shop = from_json(&apps).await;
+    shop.change("stop shop/db", &[]).await;
+    shop.purge().await;
+    shop.expect("delete shop/db --yes -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&[("migrate:1", 1), ("seed:1", 0)]), [1, 0]);
+    shop.write("db.json", &apps[0].to_string());
+    shop.expect("deploy db.json -d", &[WARNING, "exit 0"]).await;
+    assert_eq!(shop.run_with(&RUNS), [1, 1]);
+}
+
+#[tokio::test]
 async fn migrations_of_a_project_run_again_only_if_its_volume_is_gone() {
     for (end, tag) in [("kept", 1), ("purged", 1), ("expired", 1), ("purged", 2)] {
         let mut shop = from_compose().await;
