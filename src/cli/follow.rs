@@ -415,6 +415,9 @@ impl Followed {
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }
+        if self.progress.lacks_run && !self.progress.has_failed_run {
+            return format!("{id}: pending until its database is started");
+        }
         if self.progress.lacks_run {
             return format!("{id}: {}", AppDataInfo::LACKS_RUN);
         }

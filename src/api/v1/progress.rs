@@ -150,7 +150,11 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         }
         progress.not_listening = not_listening.min(progress.instances.ready);
         progress.has_failed_run = state.has_hidden_failed_run(app);
-        progress.lacks_run = progress.has_failed_run && state.only_lacks_run(app);
+        progress.lacks_run = if progress.has_failed_run {
+            state.only_lacks_run(app)
+        } else {
+            state.awaits_start_of_database(app)
+        };
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);
@@ -225,7 +229,13 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
             version: if is_kept { change.version.clone() } else { row.version.to_string() },
             is_deploying: running.is_some_and(|it| it.touches(app))
                 || (is_kept && state.app_deployments(app).next().is_some()),
-            instances: InstanceCounts::of_app(state, app, now).into(),
+            // Like a stopped app, it is settled until the next command.
+            instances: if state.awaits_start_of_database(app) {
+                InstanceCounts::default()
+            } else {
+                InstanceCounts::of_app(state, app, now)
+            }
+            .into(),
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
             fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),

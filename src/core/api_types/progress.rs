@@ -114,6 +114,7 @@ pub struct ChangeProgress {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
     /// With `has_failed_run`: no run has failed, but a service that it needs has got another directory since the last one.
+    /// Without it: the migration runs on a new volume when its stopped database is started.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_run: bool,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.

@@ -164,7 +164,17 @@ fn reconcile_rows(
 
 fn locked_apps(state: &ClusterState) -> BTreeSet<&AppId> {
     let steps = state.deployments.values().flat_map(|row| &row.plan.steps);
-    steps.flat_map(|step| &step.actions).map(|action| &action.app).collect()
+    let mut locked: BTreeSet<&AppId> =
+        steps.flat_map(|step| &step.actions).map(|action| &action.app).collect();
+    // Later steps wait for the new volume of such an app, and no step would replace the instance that had the old one.
+    for owner in state.recoveries.held_apps.values() {
+        let steps =
+            state.deployments.values().flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
+        if locked.contains(&**owner) && !steps.flat_map(|step| &step.actions).any(|it| it.app == **owner) {
+            locked.remove(&**owner);
+        }
+    }
+    locked
 }
 
 fn reconcile_app(

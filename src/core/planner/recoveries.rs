@@ -78,7 +78,8 @@ fn check_directories(state: &ClusterState, row: &Recovery, found: &[String]) -> 
 /// Releases the held apps whose turn has come, and forgets losses that concern no app any more.
 pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
     let held = state.recoveries.held_apps.iter().map(|(app, _)| app);
-    let released: Vec<AppId> = held.filter(|app| state.awaited_app(app).is_none()).cloned().collect();
+    let can_start = |app: &&AppId| state.awaited_app(app).is_none() && !state.runs_on_replaced_data(app);
+    let released: Vec<AppId> = held.filter(can_start).cloned().collect();
     let ended = state.recoveries.lost.values().filter(|row| {
         let has_returned =
             state.instances.get(&row.volume).is_some_and(|it| it.is_counted() && it.has_volumes);

@@ -228,7 +228,7 @@ impl StepPlanner<'_> {
     /// Whether a new instance has been pending for `NO_CAPACITY_AFTER` past any backoff, while all placed new instances serve.
     fn lacks_capacity(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
         let state = self.state;
-        if !app_version.spec.upgrade.is_blue_green() {
+        if !app_version.spec.upgrade.is_blue_green() || state.recoveries.held_apps.contains(app) {
             return false;
         }
         let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));

@@ -9,7 +9,7 @@ use crate::domain::{AppId, AppVersion};
 
 impl AppVersion {
     /// The app or project whose volume the app needs.
-    pub(super) fn volume_owner(&self) -> Option<AppId> {
+    pub fn volume_owner(&self) -> Option<AppId> {
         if self.spec.needs_project_volume() {
             return self.app.project();
         }
@@ -71,20 +71,28 @@ impl ClusterState {
         self.recoveries.held_apps.contains(app) && self.current(app).is_some_and(AppVersion::is_migration)
     }
 
-    /// Whether such a one needs no further command, since neither it nor a service for which it waits is stopped.
-    pub fn waits_to_migrate(&self, app: &AppId) -> bool {
+    /// Whether such a one is started, and waits for a service that is stopped.
+    pub fn awaits_start_of_database(&self, app: &AppId) -> bool {
         let is_started = |app: &AppId| self.current(app).is_some_and(|it| it.spec.instances > 0);
-        self.is_held_migration(app) && self.chain_of_waits(app).all(is_started)
+        self.is_held_migration(app) && is_started(app) && !self.chain_of_waits(app).all(is_started)
     }
 
-    /// The failed migration for which such a one waits.
+    /// Whether a held migration still has a run from before. That must end first, since its success would count otherwise.
+    pub fn runs_on_replaced_data(&self, app: &AppId) -> bool {
+        let mut tasks =
+            self.app_instances(app).filter(|row| row.is_live()).filter_map(|row| row.task.as_ref());
+        self.is_held_migration(app) && tasks.any(|task| task.unreachable_since.is_none())
+    }
+
+    /// The failed migration for which a held one waits.
     pub fn blocking_migration<'a>(&'a self, app: &'a AppId) -> Option<&'a AppId> {
         let has_failed = |other: &&AppId| {
             !self.recoveries.held_apps.contains(*other)
                 && self.has_failed_last_run(other)
                 && self.app_deployments(other).next().is_none()
         };
-        self.waits_to_migrate(app).then(|| self.chain_of_waits(app).find(has_failed)).flatten()
+        let is_due = self.is_held_migration(app) && self.current(app).is_some_and(|it| it.spec.instances > 0);
+        self.chain_of_waits(app).take_while(|_| is_due).find(has_failed)
     }
 
     /// The app, the one for which it is held, the one for which that is held, and so on.

@@ -18,11 +18,14 @@ pub struct DataMoves {
     /// The apps and projects whose volume is gone, while no service needs a new one.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub emptied: BTreeSet<AppId>,
+    /// The app or project on whose new volume it has yet to succeed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_volume: Option<AppId>,
 }
 
 impl DataMoves {
     pub fn is_empty(&self) -> bool {
-        self.unmigrated.is_empty() && self.left.is_empty() && self.emptied.is_empty()
+        *self == Self::default()
     }
 }
 

@@ -207,9 +207,11 @@ impl ClusterState {
                 return held.is_migration() && !it.is_migration() && it.spec.stays_with_data();
             }
             let counted = || self.app_instances(&it.app).filter(|row| row.is_counted());
+            // An upgrade would take the database from the migration.
+            let must_be_current = it.is_migration() || held.is_migration() && it.is_service_with_data();
             let serves = |row| {
                 self.has_tolerated_failure(row)
-                    || self.serves(row) && !(it.is_migration() && self.awaits_upgrade(row))
+                    || self.serves(row) && !(must_be_current && self.awaits_upgrade(row))
             };
             let needs_all = it.is_migration() || it.app == **owner;
             self.recoveries.held_apps.contains(&it.app)

@@ -133,7 +133,7 @@ fn health<'a>(
         AppStatus::Differs => (None, None),
         _ if desired > 0 && finished >= desired => (None, None),
         // It runs when its database is started.
-        AppStatus::Pending if is_held && !state.waits_to_migrate(&row.id) => (None, None),
+        AppStatus::Pending if state.awaits_start_of_database(&row.id) => (None, None),
         // The brake names the number of agents that it waits for.
         _ if instances.has_unconfirmed => (None, None),
         AppStatus::Failing | AppStatus::Failed => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),

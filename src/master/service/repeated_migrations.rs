@@ -102,6 +102,20 @@ pub(super) fn repeat_steps(
             notes.emptied.push((migration.clone(), text));
         }
     }
+    let started = changes.iter().filter_map(|it| it.content.as_deref()).filter(|it| !is_stopped(&it.spec));
+    let owners: BTreeSet<AppId> = started.filter_map(AppVersion::volume_owner).collect();
+    for (app, owner) in state.recoveries.held_apps.iter() {
+        let is_unchanged = || changes.iter().all(|change| change.app != *app);
+        if owners.contains(&**owner)
+            && state.awaits_start_of_database(app)
+            && is_unchanged()
+            && is_visible(app)
+        {
+            let text =
+                format!("{app} has yet to run on the volume of {owner}; 'platformd wait {app}' follows it");
+            notes.emptied.push((app.clone(), text));
+        }
+    }
     notes
 }
 

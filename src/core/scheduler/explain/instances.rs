@@ -62,7 +62,7 @@ impl InstanceCounts {
         let rows = state.app_instances(app);
         let finished =
             rows.filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row)).count();
-        let to_repeat = if state.waits_to_migrate(app) { finished } else { 0 };
+        let to_repeat = if state.is_held_migration(app) { finished } else { 0 };
         Self {
             desired: state.current(app).map_or(0, |app_version| app_version.spec.instances),
             pending: pending.missing + to_repeat,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{
-    Recorder, awaited_migrations, empty_volumes, is_repeated, last_good, project_volumes, releases,
-    replaced_versions, secrets,
+    Recorder, awaited_migrations, empty_volumes, is_repeated, last_good, project_volumes, recoveries,
+    releases, replaced_versions, secrets,
 };
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
@@ -150,6 +150,9 @@ fn end(
     let is_upgraded_next =
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
     for app in row.plan.upgraded_apps() {
+        if outcome != DeploymentOutcome::Succeeded {
+            recoveries::hold_again(state, app);
+        }
         let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
         let is_continued = rollout.is_some_and(|it| state.deployments.contains(&it.deployment));
         if !is_continued && let Some(row) = state.apps.get_mut(app) {

@@ -32,6 +32,7 @@ pub(super) fn record_task_end(
                 app.moves.unmigrated.clear();
                 // While the app is held, a run that ends has worked on the replaced data.
                 app.has_unmigrated_data &= state.recoveries.held_apps.contains(&row.app);
+                app.moves.new_volume.take_if(|_| !app.has_unmigrated_data);
             }
             super::rollouts::record_progress(state, &row.app);
             if state.current(&row.app).is_some_and(AppVersion::is_migration) {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Recorder, empty_volumes, project_volumes, tasks, volume_moves, volumes};
-use crate::domain::{AgentId, AppId, AppVersion, InstanceId, TaskId, TaskState, TaskStatus};
-use crate::state::event::InstanceChange;
+use super::{Recorder, empty_volumes, instances, project_volumes, tasks, volume_moves, volumes};
+use crate::domain::{
+    AgentId, AppId, AppVersion, Goal, InstanceId, TaskId, TaskState, TaskStatus, fingerprint,
+};
 use crate::state::{
     ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, Refusal,
 };
@@ -202,12 +203,22 @@ pub(super) fn hold_apps(state: &mut ClusterState, owner: &AppId) {
         {
             row.has_unmigrated_data = true;
             row.moves.left.clear();
+            row.moves.new_volume = Some(owner.clone());
         }
         state.recoveries.held_apps.insert(app, owner.clone());
     }
     end_backoff(state, owner);
     if state.apps_of_volume(owner).iter().any(|it| !it.is_migration()) {
         empty_volumes::forget(state, owner);
+    }
+}
+
+/// Holds a migration again whose upgrade ends early. It may be left with the instance that has finished on the replaced data.
+pub(super) fn hold_again(state: &mut ClusterState, app: &AppId) {
+    if let Some(owner) = state.apps.get(app).and_then(|row| row.moves.new_volume.clone())
+        && state.app_instances(app).any(|row| row.is_finished)
+    {
+        state.recoveries.held_apps.insert(app.clone(), owner);
     }
 }
 
@@ -220,16 +231,24 @@ fn end_backoff(state: &mut ClusterState, app: &AppId) {
 
 fn release(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
     let is_migration = state.current(app).is_some_and(AppVersion::is_migration);
-    if state.recoveries.held_apps.remove(app).is_none() || !is_migration {
+    if state.recoveries.held_apps.remove(app).is_none() {
         return;
     }
-    let finished = state
-        .app_instances(app)
-        .filter(|row| (row.is_finished || row.has_failed) && !state.awaits_upgrade(row));
-    for id in finished.map(|row| row.id.clone()).collect::<Vec<_>>() {
-        let Some(row) = state.instances.get_mut(&id) else { continue };
-        (row.is_finished, row.has_failed, row.pending_since) = (false, false, state.now);
-        record.instance_event(row, InstanceChange::ReturnedToService);
-        state.update_role_usage(&id);
+    // The time in the hold is no sign that an instance lacks room.
+    let pending = state.app_instances(app).filter(|row| row.is_pending());
+    for id in pending.map(|row| row.id.clone()).collect::<Vec<_>>() {
+        if let Some(row) = state.instances.get_mut(&id) {
+            row.pending_since = state.now;
+        }
+    }
+    let ended = state.app_instances(app).filter(|row| {
+        is_migration && (row.is_finished || row.has_failed) && row.is_counted() && !state.awaits_upgrade(row)
+    });
+    // A new instance has all its attempts.
+    for (id, version) in ended.map(|row| (row.id.clone(), row.version)).collect::<Vec<_>>() {
+        let seed = format!("{id} {} {}", state.epoch, state.index);
+        let uuid = uuid::Uuid::from_u64_pair(fingerprint(seed), fingerprint(id.as_str()));
+        instances::set_goal(state, &[id], Goal::Decommissioned, "its data was replaced", true, record);
+        instances::insert_pending(state, app, version, &InstanceId::new_id(app, uuid), record);
     }
 }

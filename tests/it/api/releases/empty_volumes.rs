@@ -1,5 +1,8 @@
 //! Migrations whose database starts with an empty volume in place of the one that they have run on.
 
+use platformd::state::InstanceRow;
+use platformd::testkit::simulated_agent_updates;
+
 use super::*;
 
 const RUNS: [(&str, i32); 2] = [("migrate:1", 0), ("seed:1", 0)];
@@ -55,6 +58,23 @@ impl Shop {
     async fn purge(&mut self) {
         let volume = self.cluster.state.persistent_volumes(None).remove(0);
         self.expect(&format!("volumes purge {} --yes", volume.instance), &["exit 0"]).await;
+    }
+
+    /// The tasks of the other services stay as they are.
+    fn step_with_agent_updates_for(&mut self, service: &str) {
+        self.step();
+        let before = self.cluster.state.clone();
+        let is_own = |update: &Command| match update {
+            Command::RecordStatuses { statuses, .. } => {
+                before.task(&statuses[0].0).unwrap().0.app == id(service)
+            }
+            _ => true,
+        };
+        for update in
+            simulated_agent_updates(&before, self.cluster.now(), |_| true).into_iter().filter(is_own)
+        {
+            self.cluster.record(vec![update]);
+        }
     }
 
     async fn wipe(&mut self) {
@@ -115,8 +135,9 @@ async fn stopped_project_migrates_its_empty_volume_before_its_services_start() {
         shop.purge().await;
         assert_eq!(shop.run_with(&RUNS), [0, 0]);
         shop.expect("ps shop/seed", &["1 instance pending"]).await;
-        shop.expect("wait shop", &["exit 0"]).await;
-        shop.expect("start shop -d", &["exit 0"]).await;
+        shop.expect("explain shop/seed", &["1 pending"]).await;
+        shop.expect("wait shop", &["/shop/seed: pending until its database is started", "exit 0"]).await;
+        shop.expect("start shop -d", &["/shop/migrate has yet to run on the volume of", "exit 0"]).await;
         shop.run_until("seed");
         assert_eq!((shop.live("db").len(), shop.live("web").len()), (1, 0));
         assert_eq!(shop.run_with(&RUNS), [0, 1]);
@@ -133,6 +154,72 @@ async fn migration_is_not_finished_while_it_waits_for_its_wiped_database() {
     shop.expect("wait shop/seed --timeout 1s", &["not done after 1 s", "exit 6"]).await;
     assert_eq!(shop.run_with(&RUNS), [1, 1]);
     shop.expect("wait shop/seed", &["exit 0"]).await;
+}
+
+#[tokio::test]
+async fn run_that_has_begun_before_a_wipe_does_not_count() {
+    for is_first_deployment in [true, false] {
+        let mut shop = Shop::at(Level::LATEST);
+        shop.write("shop.json", &json!(plain_apps()).to_string());
+        shop.expect("deploy shop.json -d", &["exit 0"]).await;
+        if !is_first_deployment {
+            shop.run_with(&RUNS);
+            shop.expect("restart shop/migrate -d", &["exit 0"]).await;
+        }
+        shop.run_until("migrate");
+        let run = shop.live("migrate").remove(0);
+        shop.wipe().await;
+        for _ in 0..5 {
+            shop.step_with_agent_updates_for("db");
+        }
+        assert!(shop.live("db").iter().any(InstanceRow::is_ready), "{is_first_deployment}");
+        shop.end(&run, TaskState::Finished, 0);
+        assert_eq!(shop.run_with(&RUNS), [1, 1], "{is_first_deployment}");
+        shop.expect("wait shop", &["exit 0"]).await;
+    }
+}
+
+#[tokio::test]
+async fn repeated_migration_has_all_its_attempts() {
+    let mut apps = plain_apps();
+    apps[1]["upgradeStrategy"] = json!({"maxAttempts": 2});
+    let mut shop = from_json(&apps).await;
+    shop.wipe().await;
+    assert_eq!(shop.run_with(&[("migrate:1", 1), ("seed:1", 0)]), [2, 0]);
+}
+
+#[tokio::test]
+async fn cancelled_upgrade_leaves_no_migration_finished_on_an_empty_volume() {
+    for rounds in 0..6 {
+        let mut apps = plain_apps();
+        let mut shop = from_json(&apps).await;
+        shop.wipe().await;
+        apps[1]["container"]["docker"]["image"] = json!("migrate:2");
+        shop.write("shop.json", &json!(apps).to_string());
+        shop.expect("deploy shop.json -d", &["exit 0"]).await;
+        for _ in 0..rounds {
+            shop.step_with_agent_updates_for("db");
+        }
+        shop.expect("rollback shop/migrate -d", &["exit 0"]).await;
+        assert_eq!(
+            shop.run_with(&[("migrate:1", 0), ("seed:1", 0), ("migrate:2", 0)])[..2],
+            [1, 1],
+            "{rounds}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn upgrade_that_waits_for_a_migration_of_the_empty_volume_lacks_no_room() {
+    let mut shop = from_json(&plain_apps()).await;
+    let old = shop.live("web").remove(0);
+    shop.wipe().await;
+    shop.expect("restart shop/web -d", &["exit 0"]).await;
+    for _ in 0..30 {
+        shop.step();
+    }
+    let rollout = shop.cluster.state.apps.get(&id("web")).unwrap().rollout.clone();
+    assert_eq!((rollout.unwrap().fallback, shop.live("web")), (None, vec![old]));
 }
 
 #[tokio::test]
