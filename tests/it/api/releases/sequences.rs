@@ -85,6 +85,8 @@ enum Action {
     Crash(&'static str),
     /// Through the API.
     KillTasks(&'static str),
+    /// After `stop` of this app or project, and followed by its `start`.
+    Purge(&'static str),
     /// All tasks end, through no fault of their own.
     Reboot,
     /// To the nth latest version of a service, or of the group if none is named.
@@ -117,6 +119,7 @@ fn draw_actions(seed: u64) -> Vec<(Action, usize)> {
             8 => Action::Reboot,
             9 => Action::Retry,
             13 | 14 => Action::Delay(one_of(random, &NAMES), random.random_range(4..20)),
+            15 => Action::Purge(one_of(random, &["shop", "shop/db"])),
             10 => Action::PutVersion(
                 one_of(random, &[None, Some("web"), Some("migrate")]),
                 random.random_range(1..4),
@@ -169,6 +172,8 @@ struct Sequence {
     directory: u32,
     /// Each migration, with each directory on which it has succeeded.
     migrated: BTreeSet<(AppId, u32)>,
+    /// Those that have not succeeded since a purge. A rollback runs them in an earlier version, and may not wait for the database.
+    lack_first_run: BTreeSet<AppId>,
     /// The worker needs the migration only through the web app, so deleting that ends its wait.
     was_web_deleted: bool,
     history: Vec<String>,
@@ -215,6 +220,7 @@ impl Sequence {
             moves_data: seed % 4 >= 2,
             directory: 0,
             migrated: BTreeSet::new(),
+            lack_first_run: BTreeSet::new(),
             was_web_deleted: false,
             history: Vec::new(),
             failed: BTreeSet::new(),
@@ -282,6 +288,19 @@ impl Sequence {
                 self.failed
                     .extend(self.shop.live(service).iter().map(|row| self.image(row)).collect::<Vec<_>>());
                 self.request("DELETE", &format!("/v2/apps/shop/{service}/tasks"), json!({})).await
+            }
+            Action::Purge(stopped) => {
+                self.command(&format!("stop {stopped} --force")).await?;
+                self.pass(ROUNDS_TO_SETTLE)?;
+                let Some(row) = self.shop.cluster.state.project_volumes.get("/shop") else { return Ok(()) };
+                let line = format!("volumes purge {} --yes", row.volume);
+                if self.shop.expect(&line, &[]).await.ends_with("exit 0") {
+                    self.history.push("  the volume is purged".to_owned());
+                    self.migrated.clear();
+                    self.lack_first_run = MIGRATIONS.map(id).into();
+                    self.last_on_data.clear();
+                }
+                self.command(&format!("start {stopped} --force")).await
             }
             Action::Reboot => {
                 for row in NAMES.iter().flat_map(|service| self.shop.live(service)).collect::<Vec<_>>() {
@@ -404,6 +423,12 @@ impl Sequence {
             self.check_launches()?;
             self.run_tasks();
         }
+        // After a purge, apps start in order. They also wait for one that is stopped, or that a cancel has left down.
+        let state = &self.shop.cluster.state;
+        let is_web_down =
+            self.shop.live("web").is_empty() && state.app_deployments(&id("web")).next().is_none();
+        may_be_stuck |=
+            !state.recoveries.held_apps.is_empty() && (self.shop.spec("db").instances == 0 || is_web_down);
         let is_done = may_be_stuck || self.shop.cluster.state.deployments.is_empty();
         is_done
             .then_some(())
@@ -440,8 +465,10 @@ impl Sequence {
                 return Err(format!("{service} goes back without a warning"));
             }
             if MIGRATIONS.contains(&service) {
-                self.last_on_data.insert(row.app.clone(), tag);
-                self.may_lose_db = self.is_json;
+                let is_first_run = self.lack_first_run.contains(&row.app);
+                self.last_on_data.extend((!is_first_run).then(|| (row.app.clone(), tag)));
+                let is_rollback = self.shop.cluster.state.app_deployments(&row.app).any(|it| it.is_rollback);
+                self.may_lose_db = self.is_json || (is_first_run && is_rollback);
                 self.newest_run.entry(row.app.clone()).and_modify(|it| *it = tag.max(*it)).or_insert(tag);
                 let mut runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
                 // One that a user has taken back by itself waits for no other, as the manual says.
@@ -484,6 +511,9 @@ impl Sequence {
                 } else if next == TaskState::Finished {
                     self.succeeded.insert(image.clone());
                     self.migrated.insert((row.app.clone(), self.directory));
+                    if self.lack_first_run.remove(&row.app) {
+                        self.last_on_data.insert(row.app.clone(), tag_of(&image));
+                    }
                 } else if next == TaskState::Running && row.app == id("db") {
                     self.last_on_data.insert(row.app.clone(), tag_of(&image));
                 }
