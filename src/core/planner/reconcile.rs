@@ -12,7 +12,7 @@ use super::kill_selection::victims;
 use super::relocate::relocate;
 use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
-use crate::domain::{AppId, InstanceId, Level, Timestamp};
+use crate::domain::{AppId, AppVersion, InstanceId, Level, Timestamp};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -142,8 +142,9 @@ fn reconcile_rows(
         unhealthy.add(state, &app_instances, target, now);
         let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
         timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
+        let is_locked = locked.contains(app) && !is_short_after_its_steps(state, app, &app_instances);
         intents.extend(match agents {
-            _ if locked.contains(app) || awaits_stop_of_migration(state, app) => Vec::new(),
+            _ if is_locked || awaits_stop_of_migration(state, app) => Vec::new(),
             _ if is_held => drop_unready_surplus(state, app, &app_instances),
             Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
             None => reconcile_app(state, app, &app_instances, new_id),
@@ -164,17 +165,19 @@ fn reconcile_rows(
 
 fn locked_apps(state: &ClusterState) -> BTreeSet<&AppId> {
     let steps = state.deployments.values().flat_map(|row| &row.plan.steps);
-    let mut locked: BTreeSet<&AppId> =
-        steps.flat_map(|step| &step.actions).map(|action| &action.app).collect();
-    // Later steps wait for the new volume of such an app, and no step would replace the instance that had the old one.
-    for owner in state.recoveries.held_apps.values() {
-        let steps =
-            state.deployments.values().flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
-        if locked.contains(&**owner) && !steps.flat_map(|step| &step.actions).any(|it| it.app == **owner) {
-            locked.remove(&**owner);
-        }
-    }
-    locked
+    steps.flat_map(|step| &step.actions).map(|action| &action.app).collect()
+}
+
+/// Whether a database has lost an instance after its last step, as by a wipe. The later steps need it, and none would replace it.
+fn is_short_after_its_steps(state: &ClusterState, app: &AppId, app_instances: &AppInstances<'_>) -> bool {
+    let is_short = |it: &AppVersion| {
+        it.is_service_with_data() && app_instances.counted.len() < it.spec.instances as usize
+    };
+    let steps =
+        state.app_deployments(app).flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
+    state.level() >= Level::V0_4
+        && state.current(app).is_some_and(is_short)
+        && !steps.flat_map(|step| &step.actions).any(|action| action.app == *app)
 }
 
 fn reconcile_app(

@@ -174,9 +174,25 @@ async fn run_that_has_begun_before_a_wipe_does_not_count() {
         }
         assert!(shop.live("db").iter().any(InstanceRow::is_ready), "{is_first_deployment}");
         shop.end(&run, TaskState::Finished, 0);
+        shop.expect("wait shop/migrate --timeout 1s", &["1 pending", "exit 6"]).await;
         assert_eq!(shop.run_with(&RUNS), [1, 1], "{is_first_deployment}");
         shop.expect("wait shop", &["exit 0"]).await;
     }
+}
+
+#[tokio::test]
+async fn database_of_a_project_returns_from_a_wipe_during_its_release() {
+    let mut shop = from_compose().await;
+    shop.change("delete shop", &[]).await;
+    shop.begin(2).await;
+    shop.run_until("migrate");
+    shop.wipe().await;
+    for _ in 0..5 {
+        shop.step_with_agent_updates_for("db");
+    }
+    assert!(shop.live("db").iter().any(|row| row.is_counted() && row.is_ready()));
+    shop.run_with(&RUNS);
+    shop.expect("wait shop", &["exit 0"]).await;
 }
 
 #[tokio::test]
