@@ -54,6 +54,9 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     releases::forget_deleted(state, &changes);
     awaited_migrations::record(state, start);
     empty_volumes::record_returns(state, start);
+    if start.is_rollback {
+        recoveries::hold_for_rollback(state, start);
+    }
     for change in &changes {
         upgrade_pending(state, &change.app);
     }

@@ -1,13 +1,14 @@
 //! Applies the steps of a recovery, and records lost volumes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Recorder, empty_volumes, instances, project_volumes, tasks, volume_moves, volumes};
 use crate::domain::{
     AgentId, AppId, AppVersion, Goal, InstanceId, TaskId, TaskState, TaskStatus, fingerprint,
 };
 use crate::state::{
-    ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, Refusal,
+    ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase,
+    Refusal, StartDeployment,
 };
 
 /// Maximum number of ended recoveries that are kept.
@@ -219,6 +220,28 @@ pub(super) fn hold_again(state: &mut ClusterState, app: &AppId) {
         && state.app_instances(app).any(|row| row.is_finished)
     {
         state.recoveries.held_apps.insert(app.clone(), owner);
+    }
+}
+
+/// A rollback has only one step, since its migrations normally do not run. On a new volume they do, and need an order.
+pub(super) fn hold_for_rollback(state: &mut ClusterState, rollback: &StartDeployment) {
+    let is_run = |row: &InstanceRow| (row.is_live() || row.has_failed) && !state.is_outdated(row);
+    let mut held: BTreeMap<AppId, AppId> = BTreeMap::new();
+    for app in rollback.changes.iter().map(|change| &change.app) {
+        if let Some(owner) = state.apps.get(app).and_then(|row| row.moves.new_volume.clone())
+            && state.current(app).is_some_and(|it| it.is_migration() && it.spec.instances > 0)
+            && !state.app_instances(app).any(is_run)
+        {
+            held.insert(app.clone(), owner);
+        }
+    }
+    for owner in held.values().cloned().collect::<BTreeSet<AppId>>() {
+        let services = state.apps_to_restart(&owner).into_iter().filter(|it| !it.is_migration());
+        let changed = services.filter(|it| rollback.changes.iter().any(|change| change.app == it.app));
+        held.extend(changed.map(|it| (it.app.clone(), owner.clone())));
+    }
+    for (app, owner) in held {
+        state.recoveries.held_apps.insert(app, owner);
     }
 }
 

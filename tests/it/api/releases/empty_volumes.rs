@@ -226,6 +226,44 @@ async fn cancelled_upgrade_leaves_no_migration_finished_on_an_empty_volume() {
 }
 
 #[tokio::test]
+async fn rollback_runs_the_migrations_of_an_empty_volume_in_order() {
+    let done = "{condition: service_completed_successfully}";
+    let mut shop = Shop::of(&format!(
+        "  db: {{image: 'db:$TAG', restart: always, volumes: ['data:/data']}}
+  migrate: {{image: 'migrate:$TAG', depends_on: [db]}}
+  seed: {{image: 'seed:$TAG', depends_on: {{migrate: {done}}}}}
+  web: {{image: 'web:$TAG', restart: always, depends_on: {{seed: {done}}}}}"
+    ));
+    shop.release(1, "").await;
+    shop.begin(2).await;
+    shop.change("stop shop --force", &[]).await;
+    shop.purge().await;
+    shop.expect("start shop --force -d", &["exit 0"]).await;
+    shop.expect("rollback shop/db -d", &["/shop/migrate is not started", "exit 0"]).await;
+    assert_eq!(shop.run_with(&RUNS), [0, 0]);
+
+    shop.begin(3).await;
+    let mut launches: Vec<Vec<&str>> = Vec::new();
+    for _ in 0..60 {
+        shop.step();
+        let state = shop.cluster.state.clone();
+        let is_launched = |service: &&str| shop.live(service).iter().any(|row| !row.is_ready());
+        launches.push(["db", "migrate", "seed", "web"].into_iter().filter(is_launched).collect());
+        for row in shop.live("db") {
+            if state.app_version_of(&row).unwrap().spec.image() == Some("db:3") {
+                shop.end(&row, TaskState::Failed, 1);
+            }
+        }
+        shop.cluster.apply_agent_updates();
+    }
+    launches.retain(|services| !services.is_empty());
+    launches.dedup();
+    assert_eq!(launches, [["db"], ["migrate"], ["seed"], ["web"]]);
+    assert_eq!(shop.spec("migrate").image(), Some("migrate:1"));
+    assert!(shop.cluster.state.deployments.is_empty());
+}
+
+#[tokio::test]
 async fn upgrade_that_waits_for_a_migration_of_the_empty_volume_lacks_no_room() {
     let mut shop = from_json(&plain_apps()).await;
     let old = shop.live("web").remove(0);

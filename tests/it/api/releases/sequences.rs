@@ -172,7 +172,7 @@ struct Sequence {
     directory: u32,
     /// Each migration, with each directory on which it has succeeded.
     migrated: BTreeSet<(AppId, u32)>,
-    /// Those that have not succeeded since a purge. A rollback runs them in an earlier version, and may not wait for the database.
+    /// Those that have not succeeded since a purge. A rollback runs them in an earlier version.
     lack_first_run: BTreeSet<AppId>,
     /// The worker needs the migration only through the web app, so deleting that ends its wait.
     was_web_deleted: bool,
@@ -467,8 +467,7 @@ impl Sequence {
             if MIGRATIONS.contains(&service) {
                 let is_first_run = self.lack_first_run.contains(&row.app);
                 self.last_on_data.extend((!is_first_run).then(|| (row.app.clone(), tag)));
-                let is_rollback = self.shop.cluster.state.app_deployments(&row.app).any(|it| it.is_rollback);
-                self.may_lose_db = self.is_json || (is_first_run && is_rollback);
+                self.may_lose_db = self.is_json;
                 self.newest_run.entry(row.app.clone()).and_modify(|it| *it = tag.max(*it)).or_insert(tag);
                 let mut runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
                 // One that a user has taken back by itself waits for no other, as the manual says.
