@@ -202,8 +202,16 @@ impl ClusterState {
                 return Some(&first.app);
             }
         }
+        // After a cancelled release, nothing starts such a service before the next deployment.
+        let is_left_down = |it: &AppVersion| {
+            !it.is_migration()
+                && self.startable_version(&it.app).is_none()
+                && !self.recoveries.held_apps.contains(&it.app)
+                && self.app_deployments(&it.app).next().is_none()
+                && !self.app_instances(&it.app).any(InstanceRow::is_counted)
+        };
         let is_awaited = |it: &&AppVersion| {
-            if is_stopped(it) {
+            if is_stopped(it) || is_left_down(it) {
                 return held.is_migration() && !it.is_migration() && it.spec.stays_with_data();
             }
             let counted = || self.app_instances(&it.app).filter(|row| row.is_counted());

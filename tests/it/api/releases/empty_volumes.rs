@@ -264,6 +264,25 @@ async fn rollback_runs_the_migrations_of_an_empty_volume_in_order() {
 }
 
 #[tokio::test]
+async fn service_that_a_cancel_has_left_down_holds_no_other_one_back() {
+    let mut apps = plain_apps();
+    apps.push(app("/shop/worker", &["/shop/web"]));
+    let mut shop = from_json(&apps).await;
+    shop.change("stop shop", &[]).await;
+    shop.purge().await;
+    shop.expect("start shop -d", &["exit 0"]).await;
+    for (at, image) in [(2, "seed:2"), (3, "web:2")] {
+        apps[at]["container"]["docker"]["image"] = json!(image);
+    }
+    shop.write("shop.json", &json!(apps).to_string());
+    shop.expect("deploy shop.json --force -d", &["exit 0"]).await;
+    shop.expect("restart shop/migrate --force -d", &["this cancels release", "exit 0"]).await;
+    shop.expect("restart shop/worker -d", &["exit 0"]).await;
+    assert_eq!(shop.run_with(&RUNS), [1, 1]);
+    assert_eq!((shop.live("web").len(), shop.live("worker").len()), (0, 1));
+}
+
+#[tokio::test]
 async fn upgrade_that_waits_for_a_migration_of_the_empty_volume_lacks_no_room() {
     let mut shop = from_json(&plain_apps()).await;
     let old = shop.live("web").remove(0);

@@ -423,12 +423,9 @@ impl Sequence {
             self.check_launches()?;
             self.run_tasks();
         }
-        // After a purge, apps start in order. They also wait for one that is stopped, or that a cancel has left down.
+        // After a purge, apps start in order. A migration also waits for a database that is stopped.
         let state = &self.shop.cluster.state;
-        let is_web_down =
-            self.shop.live("web").is_empty() && state.app_deployments(&id("web")).next().is_none();
-        may_be_stuck |=
-            !state.recoveries.held_apps.is_empty() && (self.shop.spec("db").instances == 0 || is_web_down);
+        may_be_stuck |= !state.recoveries.held_apps.is_empty() && self.shop.spec("db").instances == 0;
         let is_done = may_be_stuck || self.shop.cluster.state.deployments.is_empty();
         is_done
             .then_some(())
