@@ -30,8 +30,13 @@ impl Level {
     pub const V0_3: Self = Self(6);
     /// Everything that release 0.4.0 adds.
     pub const V0_4: Self = Self(7);
+    /// Everything that release 0.5.0 adds.
+    pub const V0_5: Self = Self(8);
     /// The level of this binary. A feature names its own level instead, because this one rises.
-    pub const LATEST: Self = Self::V0_4;
+    pub const LATEST: Self = Self::V0_5;
+    /// The level of the last release. A leader raises its cluster to it before it does anything else, and works with no master
+    /// or agent below it. So only the replay of old logs asks for a lower level.
+    pub const MIN: Self = Self::V0_4;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL
