@@ -26,6 +26,7 @@ impl IntoExit for StartError {
             | StartError::Identity { .. }
             | StartError::Log(_)
             | StartError::TooNew(_)
+            | StartError::OlderPeer(_)
             | StartError::Superseded(_)
             | StartError::Snapshot { .. } => exit_code::DATA,
             StartError::Timing(_) => exit_code::USAGE,

@@ -29,7 +29,7 @@ use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
 use crate::state::OwnSettings;
-use crate::store::{Master, StateStore};
+use crate::store::{AfterRaise, Master, StateStore};
 use crate::telemetry::Registry;
 
 /// Longest wait for each of controllers, dispatcher and API to end.
@@ -103,7 +103,7 @@ pub async fn start_for_hosts(
     let security = config.raft.security.clone();
     let raft = start_raft(config.raft, config.raft_runtime.clone(), &clock).await?;
     let local_master = Master { node: raft.node(), http, https, cluster };
-    let store: Arc<dyn StateStore> = raft.store();
+    let store: Arc<dyn StateStore> = Arc::new(AfterRaise(raft.store()));
     let (shutdown, supervisor) = (CancellationToken::new(), Supervisor::default());
 
     let keyring = Keyring::new(security.sealing_keys());
@@ -165,7 +165,7 @@ pub async fn start_for_hosts(
         );
     }
     let mut controllers = ControllerManager {
-        store: Arc::clone(&store),
+        store: raft.store(),
         clock: Arc::clone(&clock),
         connections: dispatcher.sessions(),
         members: Arc::new(adapters::Levels(raft.clone())),
@@ -345,6 +345,7 @@ impl RunningMaster {
             .too_new()
             .map(StartError::TooNew)
             .or_else(|| self.raft.superseded().map(StartError::Superseded))
+            .or_else(|| self.raft.older_peer().map(StartError::OlderPeer))
     }
 
     /// Transfers leadership, then stops.

@@ -18,7 +18,7 @@ use super::disk_space::DiskSpace;
 use super::leader_contact::LeaderContact;
 use super::leader_loss::LeaderLoss;
 use super::leadership::LeadershipWatcher;
-use super::level::TooNew;
+use super::level::{OlderPeer, TooNew};
 use super::local_node::LocalNode;
 use super::log_store::LogStore;
 use super::membership::Membership;
@@ -59,6 +59,7 @@ struct Running {
     membership_lock: Arc<tokio::sync::Mutex<()>>,
     failed: watch::Receiver<Option<String>>,
     superseded: Arc<OnceLock<Superseded>>,
+    older_peer: Arc<OnceLock<OlderPeer>>,
     leadership_watcher: Mutex<Option<JoinHandle<()>>>,
     peer_discovery: JoinHandle<()>,
     log_closed: Mutex<Option<oneshot::Receiver<()>>>,
@@ -141,7 +142,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         leader_contact: Arc::clone(&leader_contact),
         failed: set_failed,
     };
-    let superseded = Arc::default();
+    let (superseded, older_peer) = (Arc::default(), Arc::default());
     let peer_discovery = PeerDiscovery {
         local_node: local_node.clone(),
         masters: settings.masters,
@@ -150,6 +151,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         peer_reports: set_peer_reports,
         data_dir: settings.data_dir.clone(),
         superseded: Arc::clone(&superseded),
+        older_peer: Arc::clone(&older_peer),
     };
     info!(node = dir.node, cluster = %local_node.addresses.cluster_address, "master started");
     let membership = Membership {
@@ -177,6 +179,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         membership_lock,
         failed,
         superseded,
+        older_peer,
         leadership_watcher: Mutex::new(Some(env::spawn(leadership_watcher.run()))),
         peer_discovery: env::spawn(discovering),
         log_closed: Mutex::new(Some(log_closed)),
@@ -242,6 +245,11 @@ impl RaftHandle {
     /// Set if Raft has stopped because the cluster was restored or recovered without this master.
     pub fn superseded(&self) -> Option<Superseded> {
         self.running.superseded.get().cloned()
+    }
+
+    /// Set if Raft has stopped because another master is too old for a rolling upgrade.
+    pub fn older_peer(&self) -> Option<OlderPeer> {
+        self.running.older_peer.get().cloned()
     }
 
     /// Keeps the current state as the way back from `level`. Returns the directory of the copy.

@@ -1,8 +1,11 @@
-//! Which release the members run, and what a master does with data of a newer one.
+//! Which release the members run, and what a master does with data of a newer one and with peers of a much older one.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
+use super::messages::PeerInfo;
 use platformd_core::domain::Level;
 
 /// What a master reports about its binary.
@@ -46,6 +49,32 @@ impl TooNew {
             what: what(),
             why: format!("it has level {level}, and this master has {}", Level::LATEST),
         })
+    }
+}
+
+/// This master would raise the cluster to a level at which the other one stops.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "master {address} runs {version}, which is too old to work beside {}; start this master with its previous binary, \
+     and upgrade all masters and agents to 0.4.0 first",
+    env!("CARGO_PKG_VERSION")
+)]
+pub struct OlderPeer {
+    address: String,
+    version: String,
+}
+
+impl OlderPeer {
+    /// Looks for one among the masters of the cluster that `own` belongs to, or is about to join. Once the cluster's `level`
+    /// has risen, the older master is the one that stops.
+    pub(super) fn find(level: Level, own: &PeerInfo, peers: &BTreeMap<String, PeerInfo>) -> Option<Self> {
+        if level >= Level::MIN {
+            return None;
+        }
+        let is_same_cluster = |peer: &PeerInfo| own.empty || own.members.contains_key(&peer.node);
+        let (address, peer) =
+            peers.iter().find(|(_, peer)| peer.release.level < Level::MIN && is_same_cluster(peer))?;
+        Some(Self { address: address.clone(), version: peer.release.version.clone() })
     }
 }
 

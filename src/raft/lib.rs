@@ -54,7 +54,7 @@ mod tests;
 
 pub use data_dir::{has_identity, node_id};
 pub use handle::{RaftHandle, start};
-pub use level::{Release, TooNew};
+pub use level::{OlderPeer, Release, TooNew};
 pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};
 pub use membership_status::MembershipStatus;
 pub use peer_discovery::Superseded;

@@ -104,7 +104,6 @@ pub(crate) struct PeerInfo {
     pub(crate) disk: DiskReport,
     #[serde(default)]
     pub(crate) election_timeout: Option<std::time::Duration>,
-    /// From level 6 on.
     #[serde(default)]
     pub(crate) report: Option<std::sync::Arc<platformd_core::domain::MasterReport>>,
 }

@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::address_book::AddressBook;
 use super::data_dir;
+use super::level::OlderPeer;
 use super::local_node::LocalNode;
 use super::membership_status::{MembershipStatus, PeerReports};
 use super::messages::{PeerInfo, Reply, ReplyEnvelope, Request, RequestEnvelope};
@@ -60,6 +61,7 @@ pub(crate) struct PeerDiscovery {
     pub(crate) peer_reports: watch::Sender<PeerReports>,
     pub(crate) data_dir: PathBuf,
     pub(crate) superseded: Arc<OnceLock<Superseded>>,
+    pub(crate) older_peer: Arc<OnceLock<OlderPeer>>,
 }
 
 /// Answers of one round by address, including the info of this master.
@@ -75,6 +77,11 @@ impl PeerDiscovery {
             let peers = self.query_peers(&own).await;
             if let Some(address) = higher_epoch_at(&own, &peers) {
                 return self.stop_for_good(address).await;
+            }
+            if let Some(older) = OlderPeer::find(self.local_node.published.view().level(), &own, &peers) {
+                self.older_peer.get_or_init(|| older);
+                let _ = self.local_node.raft.shutdown().await;
+                return;
             }
             self.update_peer_reports(&own, &peers);
             let is_forming = peers.values().all(|peer| peer.members.is_empty());

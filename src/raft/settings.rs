@@ -14,8 +14,7 @@ use platformd_base::transport::Security;
 pub(super) const REPLACE_MEMBER: &str = "move the data directory away, start the master with an empty one, \
                                          then run 'platformd members replace'";
 
-/// Does not depend on [`RaftTiming`], so masters with different timeouts keep one leader. Followers of release 0.2.0 start
-/// an election after 360 ms.
+/// Does not depend on [`RaftTiming`], so masters with different timeouts keep one leader.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// How patient masters are with each other.
@@ -144,6 +143,8 @@ pub enum StartError {
     Snapshot { dir: PathBuf, source: io::Error },
     #[error(transparent)]
     TooNew(super::TooNew),
+    #[error(transparent)]
+    OlderPeer(super::OlderPeer),
     #[error(transparent)]
     Superseded(super::Superseded),
     #[error("invalid election timing: {0}")]

@@ -2,6 +2,7 @@
 //!
 //! `raft::store` implements it for masters, [`in_memory`] for tests.
 
+mod after_raise;
 pub mod in_memory;
 mod offered_agents;
 mod session_renewals;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use platformd_core::state::{Applied, ClusterState, Command};
 
+pub use after_raise::AfterRaise;
 pub use offered_agents::{OfferHold, OfferedAgents};
 pub use session_renewals::SessionRenewals;
 

@@ -1,4 +1,4 @@
-//! Raises the level of the cluster when all masters have a higher one.
+//! Raises the level of the cluster: at once to the lowest that this release works with, and further when all masters have it.
 
 use std::io;
 use std::path::PathBuf;
@@ -54,17 +54,29 @@ impl LevelRaiser {
         let Some(level) = self.members.common_level().filter(|level| *level > view.level()) else {
             return Ok(Some(Instant::now() + CHECK_INTERVAL));
         };
-        match self.members.keep_state_before(level).await {
-            Ok(dir) => {
-                self.store.propose(vec![Command::RaiseLevel { level }]).await?;
-                tracing::info!(%level, previous_state = %dir.display(), "cluster level raised");
-            }
-            Err(error) => {
-                tracing::warn!(%level, %error, "failed to keep the state; the cluster level was not raised");
-                self.retry_at = Some(Instant::now() + RETRY_PAUSE);
-            }
+        if !raise(&self.store, &*self.members, level).await? {
+            self.retry_at = Some(Instant::now() + RETRY_PAUSE);
         }
         Ok(self.retry_at)
+    }
+}
+
+/// Returns false if the way back cannot be kept. The level then stays.
+pub(super) async fn raise(
+    store: &LeaderStore,
+    members: &dyn MemberLevels,
+    level: Level,
+) -> Result<bool, ControllerError> {
+    match members.keep_state_before(level).await {
+        Ok(dir) => {
+            store.propose(vec![Command::RaiseLevel { level }]).await?;
+            tracing::info!(%level, previous_state = %dir.display(), "cluster level raised");
+            Ok(true)
+        }
+        Err(error) => {
+            tracing::warn!(%level, %error, "failed to keep the state; the cluster level was not raised");
+            Ok(false)
+        }
     }
 }
 

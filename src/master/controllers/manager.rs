@@ -24,7 +24,7 @@ use super::drains::Drains;
 use super::garbage_collector::GarbageCollector;
 use super::instances::Instances;
 use super::jobs::Jobs;
-use super::level::{LevelRaiser, MemberLevels};
+use super::level::{self, LevelRaiser, MemberLevels};
 use super::measuring::Measuring;
 use super::notifier::Notifier;
 use super::recoveries::Recoveries;
@@ -128,10 +128,11 @@ impl ControllerManager {
                 biased;
                 () = shutdown.cancelled() => return,
                 _ = leadership.wait_for(has_ended) => return,
-                recorded = initializer.controller.reconcile() => recorded,
+                recorded = self.begin_term(&mut initializer) => recorded,
             };
             match recorded {
-                Ok(_) => break,
+                Ok(true) => break,
+                Ok(false) => {}
                 Err(ControllerError::TermEnded) => return,
                 Err(ControllerError::ProposalFailed(error)) => {
                     tracing::warn!(%error, "failed to record the leader; retrying");
@@ -154,6 +155,17 @@ impl ControllerManager {
         while let Some(finished) = running.join_next().await {
             propagate_panic(Some(finished));
         }
+    }
+
+    /// Returns false if the cluster is still below the level that all controllers and requests rely on.
+    async fn begin_term(&self, initializer: &mut ControllerSlot) -> Result<bool, ControllerError> {
+        let (view, _) = initializer.store.snapshot();
+        // A new cluster gets its level together with its identity.
+        let is_too_low = view.cluster.is_some() && view.level() < Level::MIN;
+        if is_too_low && !level::raise(&initializer.store, &*self.members, Level::MIN).await? {
+            return Ok(false);
+        }
+        initializer.controller.reconcile().await.map(|_| true)
     }
 
     fn leader_store(&self, term: u64) -> LeaderStore {
@@ -325,13 +337,12 @@ impl ClusterInitializer {
 
     async fn initialize(&mut self) -> Result<(), ControllerError> {
         let (view, _) = self.store.snapshot();
-        let (mut commands, mut new_level) = (Vec::new(), view.level());
+        let mut commands = Vec::new();
         if view.cluster.is_none() {
-            new_level = self.common_level.unwrap_or_default();
             let cluster = ClusterId::new(random_uuid().hyphenated().to_string());
             commands.push(Command::InitializeCluster { cluster, epoch: FIRST_EPOCH });
-            let level = self.common_level.filter(|level| !level.is_initial());
-            commands.extend(level.map(|level| Command::RaiseLevel { level }));
+            let level = self.common_level.unwrap_or_default().max(Level::MIN);
+            commands.push(Command::RaiseLevel { level });
         }
         commands.extend(self.record_leader.clone());
         let name = view.datacenters.name();
@@ -339,7 +350,7 @@ impl ClusterInitializer {
         if let Some(wanted) = self.datacenter.take_if(|_| !view.datacenters.links().is_empty()) {
             tracing::warn!(%name, %wanted, "ignored --datacenter; to rename this datacenter, remove its links first");
         }
-        let wanted = self.datacenter.clone().filter(|_| new_level >= Level::DATACENTERS);
+        let wanted = self.datacenter.clone();
         commands
             .extend(wanted.map(|name| Command::ChangeDatacenter { name, change: DatacenterChange::Name }));
         if !commands.is_empty() {

@@ -43,14 +43,14 @@ async fn raises_level_only_when_all_members_have_it_and_the_state_is_kept() {
     let clock = Arc::new(ManualClock::at(1_000));
     let store = Arc::new(InMemoryStore::new(clock.clone()));
     let initialize = Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 };
-    store.propose(vec![initialize], None).await.unwrap();
+    store.propose(vec![initialize, Command::RaiseLevel { level: Level::MIN }], None).await.unwrap();
     let members = Arc::new(Members::latest());
     let term = store.leadership().borrow().term;
     let mut raiser = LevelRaiser::new(LeaderStore::new(store.clone(), clock, term), members.clone());
     for (common, is_disk_full, expected) in [
-        (None, false, Level::INITIAL),
-        (Some(Level::INITIAL), false, Level::INITIAL),
-        (Some(Level::LATEST), true, Level::INITIAL),
+        (None, false, Level::MIN),
+        (Some(Level::MIN), false, Level::MIN),
+        (Some(Level::LATEST), true, Level::MIN),
         (Some(Level::LATEST), false, Level::LATEST),
     ] {
         *members.common.lock() = common;

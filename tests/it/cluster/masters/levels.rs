@@ -9,6 +9,8 @@ use platformd::env::ManualClock;
 use platformd::raft::{self, RaftSettings};
 use platformd::state::{self, LogEntry, codec};
 use platformd::store::StateStore as _;
+use platformd::transport::Security;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cluster::harness::{Cluster, Process, eventually, get};
@@ -95,7 +97,9 @@ fn keeps_state_in_previous_format_before_raising_level() {
     });
     master.kill();
 
-    let kept = dir.path().join(format!("before-level-{}", Level::LATEST));
+    let before = |level: Level| dir.path().join(format!("before-level-{level}"));
+    assert!(std::fs::read(latest_snapshot(&before(Level::LATEST))).unwrap().starts_with(b"PDSNP009"));
+    let kept = before(Level::MIN);
     assert!(std::fs::read(latest_snapshot(&kept)).unwrap().starts_with(b"PDSNP002"));
     for name in ["log", "snapshots"] {
         std::fs::remove_dir_all(dir.path().join(name)).unwrap();
@@ -104,6 +108,37 @@ fn keeps_state_in_previous_format_before_raising_level() {
     let (_master, api) = start_master(dir.path());
     let agents = eventually("the copy is served", || get(&api, "/v1/agents").filter(|it| it.status == 200));
     assert_eq!(agents.json()["agents"].as_array().unwrap().len(), 20);
+}
+
+/// Answers as a master of 0.3.0, until the runtime is dropped. Returns its cluster address.
+fn serve_as_old_master(runtime: &tokio::runtime::Runtime) -> String {
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let info = json!({
+        "node": 7, "at": {"cluster": address, "http": ""}, "empty": false, "members": {},
+        "release": {"version": "0.3.0", "level": 6},
+    });
+    runtime.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let Ok((mut connection, _)) = Security::off().accept(stream).await else { continue };
+            let _ = connection.receive::<serde::de::IgnoredAny>().await;
+            let _ = connection.send(&json!({"number": 0, "reply": {"PeerInfo": info}})).await;
+        }
+    });
+    address
+}
+
+#[test]
+fn refuses_to_start_beside_a_master_that_is_too_old() {
+    let (runtime, dir) = (tokio::runtime::Runtime::new().unwrap(), TempDir::new().unwrap());
+    let old = serve_as_old_master(&runtime);
+    let [http, cluster] = <[String; 2]>::try_from(free_addresses(2)).unwrap();
+    let (dir, masters) = (dir.path().to_str().unwrap(), format!("{cluster},{old}"));
+    let flags = ["--http", &http, "--cluster", &cluster, "--masters", &masters, "--dns", "off"];
+    let mut master = Process::start(&[&["master", "--data-dir", dir], flags.as_slice()].concat());
+    let (code, text) = (master.wait().code(), master.text());
+    assert!(text.contains(&format!("error: master {old} runs 0.3.0, which is too old")), "{text}");
+    assert_eq!(code, Some(3));
 }
 
 #[test]
