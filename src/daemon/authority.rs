@@ -34,9 +34,7 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, thiserror::Error)]
 enum Problem {
-    #[error(
-        "the cluster has no certificate authority yet; a majority of masters must run, and all must have level 3"
-    )]
+    #[error("the cluster has no certificate authority yet; a majority of masters must run")]
     NoAuthority,
     #[error(transparent)]
     Keyring(#[from] KeyringError),
@@ -135,7 +133,6 @@ impl Certificates {
 mod tests {
     use super::*;
     use crate::controllers::next_authority;
-    use crate::domain::Level;
     use crate::state::{Command, LogEntry, apply};
 
     fn record(state: &mut ClusterState, command: Command) {
@@ -146,8 +143,6 @@ mod tests {
     #[test]
     fn renews_certificate_daily_and_after_clock_is_set_back() {
         let (mut state, keyring) = (ClusterState::default(), Keyring::default());
-        assert!(next_authority(&state, &keyring).unwrap().is_none());
-        record(&mut state, Command::RaiseLevel { level: Level::ACCESS });
         let command = next_authority(&state, &keyring).unwrap().unwrap();
         record(&mut state, command);
         assert!(next_authority(&state, &keyring).unwrap().is_none());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::domain::{Level, Timestamp};
+use crate::domain::Timestamp;
 use crate::env::{self, Clock};
 use crate::measurements::{Measurements, PERIOD, Summary, WeekFiles};
 use crate::store::StateStore;
@@ -52,9 +52,8 @@ impl UsageRecorder {
         if leadership.is_leader {
             return Ok(self.measurements.summaries(age, Instant::now()));
         }
-        let leader = leadership.leader.filter(|_| self.store.snapshot().level() >= Level::V0_4);
-        let mut connection =
-            self.security.dial(&leader.ok_or(io::ErrorKind::NotConnected)?.cluster, Purpose::Usage).await?;
+        let leader = leadership.leader.ok_or(io::ErrorKind::NotConnected)?;
+        let mut connection = self.security.dial(&leader.cluster, Purpose::Usage).await?;
         connection.send(&age).await?;
         Ok(connection.receive().await?.ok_or(io::ErrorKind::UnexpectedEof)?)
     }

@@ -23,7 +23,6 @@ use crate::env::{self, Clock, SystemClock};
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, ImageReport, MeasurementPlan, MeasurementReport,
     PROTOCOL_VERSION, Register, StatusUpdate, TaskReport, UsageTotals, can_skip_heartbeat_ack,
-    protocol_version,
 };
 use crate::transport::{Connection, ConnectionSender, Purpose, Security};
 
@@ -220,18 +219,18 @@ impl Agent {
         connection.send(&FromAgent::Register(self.registration())).await?;
         let first = timeout(REGISTRATION_TIMEOUT, connection.receive::<FromMaster>()).await??;
         drop(permit);
-        let (heartbeat_interval, protocol) = match first {
-            Some(FromMaster::Welcome { fence, heartbeat_millis, protocol }) => {
+        let heartbeat_interval = match first {
+            Some(FromMaster::Welcome { fence, heartbeat_millis, .. }) => {
                 *shared.leader.lock() = Some(address.to_owned());
                 self.local_state.lock().fence = Some(fence);
-                (Duration::from_millis(heartbeat_millis), protocol)
+                Duration::from_millis(heartbeat_millis)
             }
             Some(FromMaster::Redirect { leader }) => return Ok(leader),
             _ => return Ok(None),
         };
         shared.registered.fetch_add(1, Ordering::Relaxed);
         self.is_registered.store(true, Ordering::Relaxed);
-        self.run_session(shared, connection, heartbeat_interval, protocol).await
+        self.run_session(shared, connection, heartbeat_interval).await
     }
 
     async fn run_session(
@@ -239,7 +238,6 @@ impl Agent {
         shared: &Shared,
         connection: Connection,
         heartbeat_interval: Duration,
-        protocol: u16,
     ) -> io::Result<Option<String>> {
         let (mut sender, mut receiver) = connection.split();
         self.send_updates(&mut sender, self.unacknowledged(Duration::ZERO)).await?;
@@ -292,7 +290,7 @@ impl Agent {
                     sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
                     self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
                     let is_due = (seq + report_offset).is_multiple_of(plan.interval.as_secs());
-                    if is_due && protocol >= protocol_version(Level::MEASUREMENTS) {
+                    if is_due {
                         sender.send(&FromAgent::Measured(self.usage(plan.interval))).await?;
                     }
                 }

@@ -3,15 +3,13 @@
 use std::process::Command as Process;
 
 use platformd::agent::{FirewallRules, PortsAndAddresses};
-use platformd::domain::{AgentInfo, Level};
-use platformd::endpoints::{AppHosts, RoutingTable, ServiceRoutes, TrafficMode};
-use platformd::state::{ClusterState, Command};
+use platformd::endpoints::{AppHosts, RoutingTable, ServiceRoutes};
+use platformd::state::ClusterState;
 use platformd::testkit::{TestCluster, an_agent, an_app, has_programs, test_not_run};
 
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::default();
-    cluster
-        .record(vec![Command::RaiseLevel { level: Level::INGRESS }, an_agent("a1").with_proxy().register()]);
+    cluster.record(vec![an_agent("a1").with_proxy().register()]);
     cluster
 }
 
@@ -63,30 +61,6 @@ fn label_takes_localhost_name_from_the_app_that_has_it_by_default() {
     table.update(&before, &cluster.state);
     let expected = [vec![], vec!["shop-api.localhost", "web.localhost"]];
     assert_eq!(table.services().map(hosts).collect::<Vec<_>>(), expected);
-}
-
-#[test]
-fn old_agents_get_neither_private_ports_nor_their_tasks() {
-    let mut cluster = cluster();
-    let info = Box::new(AgentInfo { level: Level::ACCESS, ..an_agent("old").with_proxy().info() });
-    cluster.record(vec![Command::RegisterAgent {
-        info,
-        held_ports: Default::default(),
-        identity_token: None,
-    }]);
-    let app = an_app("/db").instances(2).cpus(0.1).service_ports(&[10_000, 10_001]);
-    cluster.deploy(&app.label("PLATFORMD_0_PRIVATE", "true").label("PLATFORMD_1_MODE", "grpc"));
-    cluster.settle();
-    let rows = cluster.counted_instances("/db");
-    let agents: Vec<_> =
-        rows.iter().map(|id| cluster.row(id).task.as_ref().unwrap().agent.as_str()).collect();
-    assert_eq!(agents, ["a1", "a1"]);
-    let table = RoutingTable::of(&cluster.state);
-    let for_old = table.services().cloned().filter_map(ServiceRoutes::without_ingress);
-    assert_eq!(
-        for_old.map(|it| (it.service_port, it.mode)).collect::<Vec<_>>(),
-        [(10_001, TrafficMode::Tcp)]
-    );
 }
 
 /// Runs in namespaces of its own. Port 31000 is forwarded as the engine does it; `$1` to `$3` are rules.

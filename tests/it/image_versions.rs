@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use platformd::domain::{
-    AgentId, AppId, DeploymentId, ImageDigests, InstanceId, Level, PinnedImages, SpecVersion, TaskState,
+    AgentId, AppId, DeploymentId, ImageDigests, InstanceId, PinnedImages, SpecVersion, TaskState,
 };
 use platformd::planner::{SpecSource, change_app, next_version, plan_deployment, rollout_failure};
 use platformd::state::packed::{Unpacker, pack};
@@ -52,7 +52,6 @@ fn settle(cluster: &mut TestCluster, digit: char) {
 /// A cluster in which `app` runs the image `a`.
 fn running(app: &AppBuilder) -> TestCluster {
     let mut cluster = TestCluster::with_agents(2);
-    cluster.record(vec![Command::RaiseLevel { level: Level::V0_2 }]);
     cluster.deploy(app);
     settle(&mut cluster, 'a');
     cluster
@@ -76,19 +75,6 @@ fn change(cluster: &mut TestCluster, app: AppBuilder, source: SpecSource) {
         failed: None,
     };
     assert_eq!(cluster.record(vec![Command::StartDeployment(Box::new(start))]).refusals, []);
-}
-
-#[test]
-fn stores_no_digests_while_old_masters_may_be_members() {
-    let mut cluster = TestCluster::with_agents(2);
-    cluster.deploy(&web());
-    settle(&mut cluster, 'a');
-    assert!(cluster.state.images.is_empty());
-    cluster.record(vec![Command::RaiseLevel { level: Level::V0_2 }]);
-    cluster.deploy(&web().instances(3));
-    assert_eq!(pinned(&cluster), None, "new instances run the same cached image as the others");
-    change(&mut cluster, web(), SpecSource::Restarted);
-    assert_eq!(pinned(&cluster), Some(PinnedImages::default()));
 }
 
 #[test]

@@ -6,22 +6,14 @@ use std::time::Duration;
 
 use platformd::agent::driver::TaskDriver as _;
 use platformd::agent::driver::fake::FakeMachine;
-use platformd::agent::{Agent, AgentDataDir, AgentDependencies, AgentSettings, TaskRecord, VolumeManager};
-use platformd::dispatcher::Dispatcher;
+use platformd::agent::{TaskRecord, VolumeManager};
 use platformd::domain::{
-    AgentId, ClusterId, InstanceId, LaunchVolume, Level, Resources, Scalar, StoredVolume, TaskId,
-    VOLUME_RETENTION, VolumeAction, VolumeContent, VolumeSource, VolumeStatus,
+    AgentId, ClusterId, InstanceId, LaunchVolume, Level, StoredVolume, TaskId, VOLUME_RETENTION,
+    VolumeAction, VolumeContent, VolumeSource, VolumeStatus,
 };
-use platformd::env::{ManualClock, SystemClock};
-use platformd::protocol::{Fence, FromAgent, FromMaster, IdentityToken, Register, protocol_version};
-use platformd::state::{ClusterState, Command};
-use platformd::store::StateStore as _;
-use platformd::store::in_memory::InMemoryStore;
-use platformd::telemetry::Registry;
-use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
-use platformd::transport::{Connection, Purpose, Security};
+use platformd::state::Command;
+use platformd::testkit::{AppBuilder, TestCluster, an_app};
 use platformd::what_if::{Outcome, Simulation, resilience_report};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -184,114 +176,4 @@ async fn counts_retention_in_running_time_across_restarts() {
     assert_eq!(after(&mut volumes, 2, VolumeAction::Release).await, Some(Some(7)));
     assert_eq!(after(&mut volumes, 7, VolumeAction::Release).await, None);
     assert_eq!(machine.volumes(), []);
-}
-
-#[tokio::test]
-async fn agent_gives_up_nothing_under_an_older_leader() {
-    let (dir, machine) = (tempfile::tempdir().unwrap(), FakeMachine::new());
-    let mut ids = TestCluster::default();
-    let (unknown, purged) = (ids.new_id(&db().id()), ids.new_id(&db().id()));
-    create_volume(&machine, &unknown).await;
-    create_volume(&machine, &purged).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let settings = AgentSettings {
-        masters: vec![listener.local_addr().unwrap().to_string()],
-        security: Security::off(),
-        hostname: "localhost".to_owned(),
-        http: String::new(),
-        ip_address: None,
-        probe_host: "127.0.0.1".to_owned(),
-        totals: Resources { cpus: Scalar::from_thousandths(1000), ..Resources::default() },
-        reserved: Default::default(),
-        attributes: Default::default(),
-        has_docker: false,
-        refuses_processes: false,
-        projects: Default::default(),
-        version: "test".to_owned(),
-        boot_id: "boot".to_owned(),
-        stop_tasks_on_shutdown: false,
-        updates_proxy: false,
-        volume_retention: Duration::ZERO,
-    };
-    let dependencies = AgentDependencies {
-        driver: Arc::new(machine.driver()),
-        ports: None,
-        proxy: None,
-        dns: None,
-        clock: Arc::new(SystemClock),
-        metrics: Registry::agent().runtime(),
-    };
-    let agent = Agent::open(AgentDataDir::open(dir.path(), &SystemClock).unwrap(), settings, dependencies);
-    tokio::spawn(agent.unwrap().run(CancellationToken::new()));
-    let (mut leader, _) = Security::off().accept(listener.accept().await.unwrap().0).await.unwrap();
-    assert!(matches!(leader.receive().await.unwrap(), Some(FromAgent::Register(_))));
-    let fence = Fence { cluster: ClusterId::new("c"), epoch: 1, term: 1, index: 1 };
-    let welcome = FromMaster::Welcome {
-        protocol: protocol_version(Level::V0_2),
-        fence: fence.clone(),
-        heartbeat_millis: 20,
-    };
-    leader.send(&welcome).await.unwrap();
-    // Messages are handled in order, so the purge shows that the removal was seen.
-    while machine.volumes().contains(&purged) {
-        let message: FromAgent = leader.receive().await.unwrap().unwrap();
-        assert!(
-            !matches!(message, FromAgent::Volumes { .. } | FromAgent::UnusedVolumes { .. }),
-            "{message:?}"
-        );
-        let (instances, actions) = (vec![unknown.clone()], vec![(purged.clone(), VolumeAction::Purge)]);
-        leader.send(&FromMaster::RemoveVolumes { fence: fence.clone(), instances }).await.unwrap();
-        leader.send(&FromMaster::ChangeVolumes { fence: fence.clone(), actions }).await.unwrap();
-    }
-    assert_eq!(machine.volumes(), [unknown]);
-}
-
-/// Registers agent `a1` with an older protocol at a leader with this state.
-async fn connect_older_agent(state: ClusterState) -> Connection {
-    let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(0))).with_initial_state(state));
-    let dispatcher = Dispatcher::new(store.clone(), Arc::new(Vec::new));
-    dispatcher.start(CancellationToken::new());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        let (connection, _) = Security::off().accept(listener.accept().await.unwrap().0).await.unwrap();
-        dispatcher.serve(connection, CancellationToken::new()).await;
-    });
-    let mut connection = Security::off().dial(&address, Purpose::Agent).await.unwrap();
-    let register = Register {
-        protocol: protocol_version(Level::V0_2),
-        cluster: store.snapshot().cluster.clone(),
-        seen: None,
-        agent: an_agent("a1").info(),
-        identity_token: IdentityToken::default(),
-        was_refused: false,
-        held_ports: Default::default(),
-        has_dns: false,
-        tasks: Vec::new(),
-    };
-    connection.send(&FromAgent::Register(register)).await.unwrap();
-    connection
-}
-
-#[tokio::test]
-async fn leader_lets_an_older_agent_delete_only_purged_volumes() {
-    let mut cluster = new_cluster();
-    let deleted = run_db(&mut cluster);
-    let (unknown, purged) = (cluster.new_id(&db().id()), cluster.new_id(&db().id()));
-    report(&mut cluster, &[&deleted, &purged]);
-    cluster.remove(&db());
-    cluster.settle();
-    cluster.record(vec![Command::PurgeVolumes { volumes: vec![(a1(), purged.clone())], stop_tasks: false }]);
-    let mut agent = connect_older_agent(cluster.state).await;
-    agent
-        .send(&FromAgent::UnusedVolumes { instances: vec![deleted, unknown, purged.clone()] })
-        .await
-        .unwrap();
-    loop {
-        match agent.receive().await.unwrap().unwrap() {
-            FromMaster::RemoveVolumes { instances, .. } => return assert_eq!(instances, [purged]),
-            FromMaster::Welcome { .. } | FromMaster::Assign { .. } => {}
-            other => panic!("{other:?}"),
-        }
-    }
 }

@@ -1,15 +1,15 @@
 //! Deployments of several apps, without processes: what a failure rolls back, and where requests go meanwhile.
 
-use platformd::domain::{AppId, Canary, Level, RolloutOptions, RolloutPhase, Scope, TaskState};
+use platformd::domain::{AppId, Canary, RolloutOptions, RolloutPhase, Scope, TaskState};
 use platformd::endpoints::{RoutingTable, ServiceRoutes, TrafficMode};
 use platformd::planner::unsuccessful_versions;
 use platformd::state::event::{AppEvent, AppEventKind};
 use platformd::state::{Command, DeploymentOutcome, Event};
 use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
-fn running(level: Level, apps: &[AppBuilder]) -> TestCluster {
+fn running(apps: &[AppBuilder]) -> TestCluster {
     let mut cluster = TestCluster::default();
-    cluster.record(vec![Command::RaiseLevel { level }, an_agent("a1").with_proxy().register()]);
+    cluster.record(vec![an_agent("a1").with_proxy().register()]);
     cluster.deploy_together(apps);
     cluster.settle();
     cluster
@@ -69,7 +69,7 @@ fn rolls_back_all_apps_that_can_go_back() {
             app("/later-manual", cmd).rollout(manual).after("/web"),
         ]
     };
-    let mut cluster = running(Level::LATEST, &[shop("old", "old"), vec![app("/gone", "old")]].concat());
+    let mut cluster = running(&[shop("old", "old"), vec![app("/gone", "old")]].concat());
     let web = cluster.counted_instances("/web");
     cluster.deploy_together(&[shop("new", "bad"), vec![app("/created", "new").after("/web")]].concat());
     run_until_quiet(&mut cluster);
@@ -103,20 +103,12 @@ fn rolls_back_all_apps_that_can_go_back() {
 fn leaves_the_canary_of_an_app_that_stays_in_its_phase() {
     let canary = Some(Canary { share: 10, duration: None, min_requests: None });
     let manual = RolloutOptions { auto_rollback: Some(false), canary, ..Default::default() };
-    let mut cluster = running(Level::LATEST, &[app("/web", "old"), app("/manual", "old")]);
+    let mut cluster = running(&[app("/web", "old"), app("/manual", "old")]);
     cluster.deploy_together(&[app("/web", "bad"), app("/manual", "new").rollout(manual)]);
     run_until_quiet(&mut cluster);
     let rollout = cluster.state.apps.get(&id("/manual")).unwrap().rollout.clone().unwrap();
     assert_eq!((commands(&cluster, "/web").as_str(), rollout.phase), ("old old", RolloutPhase::Canary));
     assert!(cluster.state.deployments.contains(&rollout.deployment));
-}
-
-#[test]
-fn rolls_back_several_apps_only_if_all_masters_can() {
-    let mut cluster = running(Level::MEASUREMENTS, &[app("/web", "old"), app("/worker", "old")]);
-    cluster.deploy_together(&[app("/web", "bad"), app("/worker", "new")]);
-    run_until_quiet(&mut cluster);
-    assert_eq!((failure(&cluster), cluster.state.deployments.len()), (None, 1));
 }
 
 /// Also checks that updating the table gives the same as building it.
@@ -132,7 +124,7 @@ fn routes(cluster: &TestCluster, before: &TestCluster) -> Vec<ServiceRoutes> {
 fn keeps_a_host_with_its_old_app_until_the_new_one_is_ready() {
     let site =
         |id: &str, port, host: &str| app(id, "old").service_ports(&[port]).label("PLATFORMD_0_HOST", host);
-    let mut cluster = running(Level::LATEST, &[site("/old", 10_000, "shop.test")]);
+    let mut cluster = running(&[site("/old", 10_000, "shop.test")]);
     let before = cluster.clone();
     let deployment =
         cluster.deploy_together(&[site("/old", 10_000, "old.test"), site("/new", 10_001, "shop.test")]);
@@ -151,7 +143,7 @@ fn keeps_a_host_with_its_old_app_until_the_new_one_is_ready() {
 
 #[test]
 fn keeps_a_service_port_with_its_old_app_until_the_new_one_is_ready() {
-    let mut cluster = running(Level::LATEST, &[app("/old", "old").service_ports(&[10_000])]);
+    let mut cluster = running(&[app("/old", "old").service_ports(&[10_000])]);
     let before = cluster.clone();
     let apps = [app("/old", "old").service_ports(&[10_001]), app("/new", "new").service_ports(&[10_000])];
     cluster.deploy_together(&apps);
@@ -165,7 +157,7 @@ fn changes_the_mode_of_a_port_together_with_its_instances() {
     let web =
         |mode: &str| app("/web", mode).instances(2).service_ports(&[10_000]).label("PLATFORMD_0_MODE", mode);
     for new in [web("grpc"), web("grpc").upgrade(0.5, 0.0)] {
-        let mut cluster = running(Level::LATEST, &[web("http")]);
+        let mut cluster = running(&[web("http")]);
         cluster.deploy(&new);
         assert_eq!(routes(&cluster, &cluster)[0].mode, TrafficMode::Http);
         cluster.settle_with(|state| {
@@ -186,7 +178,7 @@ fn event_of_a_rollback_names_no_app_of_another_scope() {
     let manual = RolloutOptions { auto_rollback: Some(false), ..Default::default() };
     for (other, is_named) in [("/shop/db", true), ("/bank/db", false)] {
         let apps = |cmd: &str, web: &str| [app("/shop/web", web), app(other, cmd).rollout(manual)];
-        let mut cluster = running(Level::LATEST, &apps("old", "old"));
+        let mut cluster = running(&apps("old", "old"));
         cluster.deploy_together(&apps("new", "bad"));
         run_until_quiet(&mut cluster);
         let (app, failure) = (id("/shop/web"), failure(&cluster).map(Into::into));

@@ -47,17 +47,9 @@ pub struct AgentInfo {
 }
 
 impl AgentInfo {
-    /// Without the fields that masters of a cluster at this level may not know.
-    #[must_use]
-    pub fn at_level(&self, cluster: Level) -> Self {
-        let mut info = self.clone();
-        if cluster < Level::V0_3 {
-            (info.projects, info.architecture) = (ProjectSupport::default(), None);
-        }
-        if cluster < Level::V0_2 {
-            (info.level, info.refuses_processes) = (Level::INITIAL, false);
-        }
-        info
+    /// An older agent keeps its tasks. It gets no work, routes or requests, since it would ignore a part of them.
+    pub fn is_supported(&self) -> bool {
+        self.level >= Level::MIN
     }
 }
 

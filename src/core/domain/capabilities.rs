@@ -41,26 +41,6 @@ impl RunSpec {
             Some(pod) => pod.containers.iter().any(|container| container.spec.image().is_none()),
             None => self.image().is_none(),
         };
-        let docker = self.container.iter().filter_map(|container| container.docker.as_ref());
-        let levels = docker
-            .flat_map(|docker| &docker.parameters)
-            .map(|(key, _)| super::container::parameter::level(key));
-        let levels = levels.chain((!self.secret_revisions.is_empty()).then_some(Level::ACCESS));
-        let has_private_host_port = self.ports().any(|port| self.is_private_host_port(port.index));
-        let levels = levels.chain(has_private_host_port.then_some(Level::INGRESS));
-        let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
-        let levels = levels.chain(self.stored_images().map(|_| Level::V0_3));
-        let levels = levels.chain((self.like.is_some() || self.has_console).then_some(Level::V0_3));
-        let has_seed = self.project_volumes().any(|(_, volume)| volume.seed.is_some());
-        let levels =
-            levels.chain((has_seed || self.mounted_images().next().is_some()).then_some(Level::V0_4));
-        let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
-        let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
-        let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));
-        let levels =
-            levels.chain(self.health_checks.iter().filter(|it| !it.headers.is_empty()).map(|_| Level::V0_3));
-        let level =
-            levels.chain(self.unpublished_readiness_port().map(|_| Level::V0_2)).max().unwrap_or_default();
         Capabilities {
             containers: self.image().is_some(),
             processes,
@@ -69,7 +49,7 @@ impl RunSpec {
                 .images()
                 .find_map(|docker| StoredImageName::parse(&docker.image))
                 .map(|name| name.architecture),
-            level,
+            level: Level::MIN,
         }
     }
 }

@@ -61,19 +61,19 @@ pub struct Volume {
     /// If set, the volume is a file that contains the value of this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kv: Option<FileKey>,
-    /// Mode of a secret's file, which then belongs to the task's user. Needs [`super::Level::V0_3`].
+    /// Mode of a secret's file, which then belongs to the task's user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_mode: Option<u32>,
-    /// Whether the secret is a tar.gz with one file or directory, which the task gets instead. Needs [`super::Level::V0_3`].
+    /// Whether the secret is a tar.gz with one file or directory, which the task gets instead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unpack: bool,
-    /// If set, the volume is this directory of the project's volume. Needs [`super::Level::V0_3`].
+    /// If set, the volume is this directory of the project's volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// What that directory starts with, in place of the image's files. Needs [`super::Level::V0_4`].
+    /// What that directory starts with, in place of the image's files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<seed::Seed>,
-    /// If set, the volume is the file or directory in the only layer of this stored image. Needs [`super::Level::V0_4`].
+    /// If set, the volume is the file or directory in the only layer of this stored image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 }
@@ -107,7 +107,7 @@ pub enum Network {
         name: String,
         labels: BTreeMap<String, String>,
     },
-    /// The network that the apps of one group share. Needs [`super::Level::V0_3`].
+    /// The network that the apps of one group share.
     Project {
         aliases: Vec<String>,
     },

@@ -15,7 +15,7 @@ pub struct HealthCheck {
     pub port: Option<u16>,
     /// Shell command of a COMMAND check. Exit code 0 means healthy.
     pub command: Option<String>,
-    /// The command of a COMMAND check that runs without a shell. Needs [`super::Level::V0_3`].
+    /// The command of a COMMAND check that runs without a shell.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub argv: Vec<String>,
     /// Failures are ignored for this long after the start, until the first success.
@@ -29,7 +29,7 @@ pub struct HealthCheck {
     /// A 1xx response to an HTTP check is neither a success nor a failure.
     pub ignore_http_1xx: bool,
     pub ipv6: bool,
-    /// Of the requests of an HTTP check. Needs [`super::Level::V0_3`].
+    /// Of the requests of an HTTP check.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
 }

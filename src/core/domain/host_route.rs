@@ -26,7 +26,7 @@ pub struct HostRoute {
     /// Plain HTTP is redirected to HTTPS, whatever certificate the host has.
     #[serde(default)]
     pub redirects: bool,
-    /// The host name to which requests are redirected, instead of being forwarded. From level 6 on.
+    /// The host name to which requests are redirected, instead of being forwarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
 }

@@ -29,8 +29,7 @@ pub struct TaskLaunch {
     /// Maps each environment variable whose value is a secret to the source of that secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
-    /// Those sources that are secrets of the cluster, by [`super::secret_name`]. All others are files of the agent. Sent
-    /// only to agents of [`super::Level::ACCESS`].
+    /// Those sources that are secrets of the cluster, by [`super::secret_name`]. All others are files of the agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_values: BTreeMap<String, LaunchSecret>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -52,12 +51,10 @@ pub struct TaskLaunch {
     pub limits: ResourceLimits,
     #[serde(default)]
     pub ports: Vec<PortBinding>,
-    /// Host ports of containers that accept only the cluster's own hosts and containers. Such a task is placed only on
-    /// agents of [`super::Level::INGRESS`].
+    /// Host ports of containers that accept only the cluster's own hosts and containers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub private_ports: Vec<u16>,
-    /// A volume that has had data. If it is not on the disk, the start fails instead of creating it. Sent only to agents of
-    /// [`super::Level::V0_4`].
+    /// A volume that has had data. If it is not on the disk, the start fails instead of creating it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub required_volume: Option<super::InstanceId>,
     /// Host ports that are private if the cluster has the setting `trusted-networks`. The task also starts where they
@@ -79,7 +76,7 @@ pub struct TaskLaunch {
     /// The containers of a pod. Empty for an app.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<PodContainer>,
-    /// Set for a custom executor of a framework, and for its tasks. Sent only to agents of [`super::Level::FRAMEWORKS`].
+    /// Set for a custom executor of a framework, and for its tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executor: Option<Box<ExecutorLaunch>>,
 }
@@ -271,7 +268,7 @@ pub struct LaunchContainer {
     /// File of the secret with the registry's credentials. The agent replaces this name with the file's path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull_secret: Option<String>,
-    /// Joins this project's network instead of the bridge. Sent only to agents of [`super::Level::V0_3`].
+    /// Joins this project's network instead of the bridge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<super::LaunchProject>,
     /// See [`super::RunSpec::has_console`].

@@ -25,13 +25,13 @@ pub struct MachineReport {
     /// Only agents report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_restic: bool,
-    /// Only agents with a proxy report them, from [`super::Level::V0_4`] on.
+    /// Only agents with a proxy report them.
     #[serde(skip_serializing_if = "MachinePorts::is_empty")]
     pub ports: MachinePorts,
-    /// Only agents report them, from [`super::Level::V0_4`] on.
+    /// Only agents report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_volumes: Vec<ImageVolume>,
-    /// Only agents report it, from [`super::Level::V0_4`] on.
+    /// Only agents report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_low_on_memory: bool,
 }

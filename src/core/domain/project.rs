@@ -94,15 +94,6 @@ impl RunSpec {
     pub fn is_exclusive_writer(&self) -> bool {
         self.upgrade.maximum_over_capacity == Millionths(0) && self.writes_project_data()
     }
-
-    /// Whether the definition has a field that came with projects.
-    pub(super) fn has_project_fields(&self) -> bool {
-        let mut volumes = self.container.iter().flat_map(|container| &container.volumes);
-        self.is_on_project_network()
-            || self.completion.is_some()
-            || volumes.any(|volume| volume.project.is_some() || volume.unpack)
-            || self.health_checks.iter().any(super::HealthCheck::runs_without_shell)
-    }
 }
 
 impl TaskLaunch {

@@ -46,10 +46,10 @@ pub struct RolloutOptions {
     /// What happens when a key that the app uses changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_key_change: Option<KeyChangeAction>,
-    /// By how many percentage points the error rate of the new version may exceed that of the old one. From level 5 on.
+    /// By how many percentage points the error rate of the new version may exceed that of the old one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_error_percent: Option<Scalar>,
-    /// Whether a new configuration with the same image name runs the same digest. From level 7 on, like the next four.
+    /// Whether a new configuration with the same image name runs the same digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_image: Option<bool>,
     /// See [`super::RunSpec::max_attempts`].
@@ -161,7 +161,7 @@ pub struct Canary {
     /// Length of the canary phase. With neither this nor `min_requests`, it waits until a user promotes the upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration: Option<Duration>,
-    /// The phase lasts until so many requests to the new version have ended. From level 6 on.
+    /// The phase lasts until so many requests to the new version have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_requests: Option<u32>,
 }
@@ -223,7 +223,7 @@ pub struct Rollout {
     /// Set while a user has paused the upgrade. Its timeouts do not run then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<Pause>,
-    /// The requests of the old version before the bake, for a later leader. From level 6 on.
+    /// The requests of the old version before the bake, for a later leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<ErrorRate>,
     /// The agents that have pulled the new images, once for each old instance that has left no successor there yet.
@@ -232,7 +232,7 @@ pub struct Rollout {
     /// Whether new instances get time to open their ports even if no old one listens. Set only with `healthyDeadlineSeconds`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expects_listening: bool,
-    /// From level 7 on. A rollback keeps that of the upgrade which it replaces.
+    /// A rollback keeps that of the upgrade which it replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_predecessor: Option<super::run_spec::lifecycle::EndedPredecessor>,
 }

@@ -24,9 +24,9 @@ pub enum TrafficMode {
     Http,
     /// Each connection is balanced.
     Tcp,
-    /// Each call is balanced, over HTTP/2. From level 4 on.
+    /// Each call is balanced, over HTTP/2.
     Grpc,
-    /// Each client address is balanced. From level 4 on.
+    /// Each client address is balanced.
     Udp,
 }
 

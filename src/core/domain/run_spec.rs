@@ -40,7 +40,7 @@ pub struct RunSpec {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
     /// The revision that instances get of each source that is a secret of the cluster, by [`super::secret_name`]. Empty
-    /// until the definition is recorded, and below [`super::Level::ACCESS`].
+    /// until the definition is recorded.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_revisions: BTreeMap<String, u64>,
     /// Variables whose values are in the key/value store.
@@ -92,23 +92,21 @@ pub struct RunSpec {
     /// The containers of a pod. See [`RunSpec::of_pod`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodSpec>,
-    /// Whether HTTP checks send the host name of their port. Otherwise they send the address. From level 6 on.
+    /// Whether HTTP checks send the host name of their port. Otherwise they send the address.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_name_host: bool,
     /// By service port. Omits assigned ports in the default range, and those outside of it that the definition names.
-    /// Set from level 6 on.
+    /// Empty in versions that releases before 0.3.0 have stored.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub port_origins: BTreeMap<u16, super::PortOrigin>,
-    /// Needs [`super::Level::V0_3`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion: Option<super::Completion>,
-    /// Only for jobs and their runs. See [`RunSpec::with_app`]. Needs [`super::Level::V0_3`].
+    /// Only for jobs and their runs. See [`RunSpec::with_app`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub like: Option<Box<super::Like>>,
-    /// Only for jobs and their runs: whether a client provides the standard input. Needs [`super::Level::V0_3`].
+    /// Only for jobs and their runs: whether a client provides the standard input.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_console: bool,
-    /// Needs [`super::Level::V0_3`] of the masters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupOptions>,
     #[serde(skip_serializing_if = "Lifecycle::is_default")]

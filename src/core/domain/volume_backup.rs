@@ -141,7 +141,6 @@ pub struct BackupPolicy {
     pub schedule: String,
     pub timezone: String,
     pub keep: KeepRule,
-    /// Needs level 7.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: StoreOptions,
 }
@@ -287,7 +286,6 @@ pub struct Backup {
     /// For the state of a cluster, its id and epoch.
     pub volume: InstanceId,
     pub bytes: u64,
-    /// Needs level 7.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: BackupTags,
 }
@@ -321,7 +319,6 @@ pub struct CompletedBackup {
     pub is_maintained: bool,
     /// Why old backups were not deleted, or what the check of the repository has found.
     pub warning: Option<String>,
-    /// Needs level 7.
     #[serde(default, skip_serializing_if = "is_default")]
     pub report: Box<BackupReport>,
 }

@@ -1,18 +1,10 @@
 //! Protection, sticky sessions and plain HTTP in the routes of a port.
 
 use super::{Exposure, ServiceRoutes};
-use crate::domain::{AppId, Level, RoutedPort, RunSpec};
+use crate::domain::{AppId, RoutedPort, RunSpec};
 use crate::state::ClusterState;
 
-pub(super) fn with_labels(
-    exposure: Exposure,
-    state: &ClusterState,
-    spec: &RunSpec,
-    port: &RoutedPort,
-) -> Exposure {
-    if state.level() < Level::V0_3 {
-        return exposure;
-    }
+pub(super) fn with_labels(exposure: Exposure, spec: &RunSpec, port: &RoutedPort) -> Exposure {
     Exposure {
         protection: spec.protection(port.index).map(Box::new),
         is_sticky: port.mode.has_requests() && spec.is_sticky_port(port.index),
@@ -29,7 +21,7 @@ pub(super) fn keep_protection<'a>(
     ports: impl Iterator<Item = &'a mut ServiceRoutes>,
 ) {
     let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return };
-    if state.level() < Level::V0_3 || state.app_instances(app).all(|it| it.version == row.version) {
+    if state.app_instances(app).all(|it| it.version == row.version) {
         return;
     }
     let hosts = current.spec.port_hosts();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{AppHosts, RoutingTable, ServiceRoutes, claims};
-use crate::domain::{AgentId, AppId, HostRoute, Level, is_in_ingress_group};
+use crate::domain::{AgentId, AppId, HostRoute, is_in_ingress_group};
 use crate::protocol::IngressReport;
 use crate::state::ClusterState;
 
@@ -59,8 +59,6 @@ pub enum HostProblemCode {
     Shared,
     /// The secret with the passwords is missing or cannot be used.
     PasswordsUnusable,
-    /// An agent is too old for the protection or the redirect.
-    AgentOutdated,
     /// The brake of a restored cluster is on, so the state does not say what the proxies serve.
     Braked,
     /// Of a later release.
@@ -130,7 +128,7 @@ impl Ingresses {
                     redirects_to: route.target.clone(),
                     is_protected: protected_paths.is_some(),
                     protected_paths: protected_paths.unwrap_or_default(),
-                    problem: problem.or_else(|| self.front_door_problem(state, &service, route)).or(shared),
+                    problem: problem.or_else(|| self.front_door_problem(&service, route)).or(shared),
                 });
             }
         }
@@ -143,25 +141,10 @@ impl Ingresses {
         Some(format!("answers with 503, since secret {secret} has no usable passwords: {problem}"))
     }
 
-    fn front_door_problem(
-        &self,
-        state: &ClusterState,
-        service: &ServiceRoutes,
-        route: &HostRoute,
-    ) -> Option<HostProblem> {
-        let protection = service.exposure.protection.as_ref();
-        let secret = protection.and_then(|it| it.secret()).filter(|_| route.target.is_none());
-        if let Some(message) = secret.and_then(|secret| self.password_problem(secret)) {
-            return Some(HostProblem { code: HostProblemCode::PasswordsUnusable, message });
-        }
-        let agents =
-            self.reports_for(service.exposure.group.as_deref()).filter_map(|(id, _)| state.agents.get(id));
-        let mut agents = agents.filter(|_| protection.is_some() || route.target.is_some());
-        let name = &agents.find(|row| row.info.level < Level::V0_3)?.info.hostname;
-        let message = format!(
-            "does not answer on {name}, whose agent is too old to protect or redirect it; upgrade it"
-        );
-        Some(HostProblem { code: HostProblemCode::AgentOutdated, message })
+    fn front_door_problem(&self, service: &ServiceRoutes, route: &HostRoute) -> Option<HostProblem> {
+        let secret = service.exposure.protection.as_ref()?.secret().filter(|_| route.target.is_none())?;
+        let message = self.password_problem(secret)?;
+        Some(HostProblem { code: HostProblemCode::PasswordsUnusable, message })
     }
 
     fn port_problem(

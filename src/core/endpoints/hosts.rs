@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::{AppVersion, HostRoute, Level, RoutedPort};
+use crate::domain::{AppVersion, HostRoute, RoutedPort};
 use crate::state::ClusterState;
 
 /// Which host names apps have.
@@ -19,13 +19,12 @@ impl AppHosts {
     pub fn of(self, state: &ClusterState, version: &AppVersion) -> Vec<(RoutedPort, HostRoute)> {
         let spec = &version.spec;
         let hosts = spec.port_hosts();
-        if state.level() < Level::INGRESS || (hosts.is_empty() && self == Self::OfLabels) {
+        if hosts.is_empty() && self == Self::OfLabels {
             return Vec::new();
         }
         let ports = spec.routed_ports(state.level());
         let port = |index| ports.iter().copied().find(|port| port.index == index);
-        let hosts = hosts.into_iter().filter(|host| host.level <= state.level());
-        let labelled = hosts.filter_map(|host| Some((port(host.port_index)?, host.route)));
+        let labelled = hosts.into_iter().filter_map(|host| Some((port(host.port_index)?, host.route)));
         let localhost = || {
             let (port, route) = spec.localhost_route(&version.app, state.level())?;
             let is_free = state.apps_with_route(&route).next().is_none();

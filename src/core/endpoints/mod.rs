@@ -18,7 +18,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::{AppId, AppVersion, Level, RolloutPhase, RoutedPort, RunSpec, SpecVersion, TaskId};
+use crate::domain::{AppId, AppVersion, RolloutPhase, RoutedPort, RunSpec, SpecVersion, TaskId};
 use crate::protocol::SharedPort;
 use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
 
@@ -237,7 +237,7 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
 fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, Claim> {
     let created = state.apps.get(app).and_then(|row| row.created);
     let claim = |spec: &RunSpec, port: &RoutedPort, is_former| {
-        let is_private = state.level() >= Level::INGRESS && state.is_private_service_port(spec, port.index);
+        let is_private = state.is_private_service_port(spec, port.index);
         let exposure = Exposure {
             is_private,
             shared: SharedPort::of(port.service_port, is_private).filter(|_| spec.is_on_project_network()),
@@ -247,7 +247,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             group: spec.marathon_lb_group(port.index).map(str::to_owned),
             ..Exposure::default()
         };
-        let exposure = front_door::with_labels(exposure, state, spec, port);
+        let exposure = front_door::with_labels(exposure, spec, port);
         let (service_port, mode) = (port.service_port, port.mode);
         let routes = ServiceRoutes { service_port, app: app.clone(), mode, endpoints: Vec::new(), exposure };
         Claim { is_former, is_stopped: spec.instances == 0, created, routes }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{AppEndpoints, CatalogChanges, EndpointStatus, MasterAddress, Node};
 use crate::domain::{AgentId, DatacenterName, TaskId};
 
-/// The part of [`CatalogChanges`] that is about datacenters. For agents from level 5 on.
+/// The part of [`CatalogChanges`] that is about datacenters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterChanges {
     /// The datacenter of the catalog.

@@ -20,8 +20,7 @@ pub struct ExecRequest {
     /// Size of the terminal that the command gets, if any.
     #[serde(default)]
     pub terminal: Option<TerminalSize>,
-    /// Set by the master. Connects to this port of the task instead of running a command. Needs
-    /// [`crate::domain::Level::V0_3`].
+    /// Set by the master. Connects to this port of the task instead of running a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
 }

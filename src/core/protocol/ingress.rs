@@ -1,4 +1,4 @@
-//! What routing tables say about host names, certificates and private ports. Only agents of level 4 get these parts.
+//! What routing tables say about host names, certificates and private ports.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -49,7 +49,6 @@ pub struct Exposure {
     /// Requests for `hosts` are never redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_plain_http: bool,
-    /// Proxies below level 7 ignore it, and log nothing.
     #[serde(skip_serializing_if = "RequestLogging::is_default")]
     pub request_logging: RequestLogging,
 }
@@ -58,7 +57,7 @@ pub struct Exposure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IngressChanges {
-    /// Who reaches private ports: names or addresses of all hosts of the cluster, and from level 6 on trusted networks
+    /// Who reaches private ports: names or addresses of all hosts of the cluster, and trusted networks
     /// such as `10.0.0.0/24`. `None` if they are unchanged.
     pub cluster_hosts: Option<Vec<String>>,
     /// Whether the assigned host ports of tasks and the addresses of containers are private. Counts only with
@@ -74,7 +73,7 @@ pub struct IngressChanges {
     pub challenges: Option<Vec<AcmeChallenge>>,
     #[serde(skip_serializing_if = "super::ProjectChanges::is_empty")]
     pub projects: super::ProjectChanges,
-    /// From level 7 on. `None` if it is unchanged.
+    /// `None` if it is unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load_balancing: Option<LoadBalancing>,
 }

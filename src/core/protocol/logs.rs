@@ -1,4 +1,4 @@
-//! How masters ask agents for the past of an app. Needs [`Level::V0_4`](crate::domain::Level::V0_4) of the agent.
+//! How masters ask agents for the past of an app.
 //!
 //! The response has lines of the form `TIME SUBJECT TEXT`, in the order of their times. The subject is a task, an app or
 //! [`NO_SUBJECT`].
@@ -37,7 +37,7 @@ impl LineFilter {
         Ok(Self { since, until, pattern: grep.map(compile).transpose()? })
     }
 
-    /// Whether it has more than `since`, which is all that drivers and earlier agents know.
+    /// Whether it has more than `since`, which is all that drivers know.
     pub fn is_selective(&self) -> bool {
         self.until.is_some() || self.pattern.is_some()
     }

@@ -1,4 +1,4 @@
-//! What agents measure for the leader, from [`Level::MEASUREMENTS`](crate::domain::Level::MEASUREMENTS) on.
+//! What agents measure for the leader.
 //!
 //! All apps are reported rarely, as sums per app. Apps that a decision depends on are watched: reported often, per task.
 //! Of consecutive empty reports of a kind only the first is sent, and no report is sent again.
@@ -69,14 +69,19 @@ impl MeasurementPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MeasurementReport {
     /// What the agent's tasks have used in the last `millis`, by app or run of a job.
-    Usage { millis: u64, apps: Vec<(String, UsageTotals)> },
+    Usage {
+        millis: u64,
+        apps: Vec<(String, UsageTotals)>,
+    },
     /// The HTTP requests and gRPC calls that the proxy of the host got in the last `millis`.
-    Requests { millis: u64, apps: Vec<(AppId, RequestTotals)> },
+    Requests {
+        millis: u64,
+        apps: Vec<(AppId, RequestTotals)>,
+    },
     /// The CPUs that the tasks of watched apps have used since the previous report.
     TaskCpus(Vec<(TaskId, Scalar)>),
     /// The requests that the proxy has sent to the tasks of watched apps since the previous report. Each attempt counts.
     TaskRequests(Vec<(TaskId, ErrorRate)>),
-    /// From [`Level::V0_4`](crate::domain::Level::V0_4) on.
     Machine(Arc<MachineUsage>),
 }
 

@@ -112,38 +112,49 @@ pub enum FromAgent {
         quiet: bool,
     },
     /// Sent again until acknowledged. Oldest first.
-    Status { updates: Vec<StatusUpdate> },
+    Status {
+        updates: Vec<StatusUpdate>,
+    },
     /// All ports of the agent's ranges that other programs use. Sent when they change.
-    HeldPorts { ports: PortRanges },
+    HeldPorts {
+        ports: PortRanges,
+    },
     /// Sent when the agent's conditions change, and after each registration.
-    #[serde(alias = "Hindered")]
     Conditions {
-        #[serde(alias = "hindrances")]
         conditions: AgentConditions,
     },
     /// Tasks that the agent has found on its host but has no record of. Sent repeatedly until the leader assigns or
     /// stops them, or they end.
-    OrphanedTasks { tasks: Vec<OrphanedTask> },
+    OrphanedTasks {
+        tasks: Vec<OrphanedTask>,
+    },
     /// Explains why a task failed. Sent once, after the status that reports the failure.
-    Evidence { task: TaskId, evidence: Evidence },
+    Evidence {
+        task: TaskId,
+        evidence: Evidence,
+    },
     /// State of the proxy on the agent's host. Sent when it changes, and after each registration. An agent
     /// without a proxy never sends it.
     RoutesApplied(RoutesApplied),
-    /// From [`Level::MEASUREMENTS`] on. Does not replace a heartbeat, since the leader does not respond to it.
+    /// Does not replace a heartbeat, since the leader does not respond to it.
     Measured(MeasurementReport),
     /// The response to [`FromMaster::SendCatalog`], if the agent has a catalog.
     Catalog(CatalogChanges),
     /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
-    UnusedVolumes { instances: Vec<InstanceId> },
-    /// From a custom executor for its framework. It may be lost. From [`Level::FRAMEWORKS`] on.
-    ExecutorMessage { executor: TaskId, data: FileContent },
-    /// From [`Level::V0_2`] on.
+    UnusedVolumes {
+        instances: Vec<InstanceId>,
+    },
+    /// From a custom executor for its framework. It may be lost.
+    ExecutorMessage {
+        executor: TaskId,
+        data: FileContent,
+    },
     Images(ImageReport),
-    /// All persistent volumes. Sent after each registration, and repeatedly while there are any. Replaces
-    /// `UnusedVolumes` from [`Level::RECOVERY`] on.
-    Volumes { volumes: Vec<StoredVolume> },
-    /// Sent when it changes, after each registration, and repeatedly while it has volumes that no task mounts. From
-    /// [`Level::V0_3`] on.
+    /// All persistent volumes. Sent after each registration, and repeatedly while there are any.
+    Volumes {
+        volumes: Vec<StoredVolume>,
+    },
+    /// Sent when it changes, after each registration, and repeatedly while it has volumes that no task mounts.
     Machine(crate::domain::MachineReport),
 }
 
@@ -212,11 +223,11 @@ pub struct Register {
     pub seen: Option<Fence>,
     pub agent: AgentInfo,
 
-    #[serde(default, alias = "proof")]
+    #[serde(default)]
     pub identity_token: IdentityToken,
     /// Whether a master has refused the agent since its last registration. If so, another agent with the same
     /// id takes precedence.
-    #[serde(default, alias = "yields")]
+    #[serde(default)]
     pub was_refused: bool,
     /// Ports of the agent's ranges that other programs use.
     #[serde(default)]
@@ -272,28 +283,27 @@ pub enum FromMaster {
     Acknowledge { fence: Fence, updates: Vec<UpdateId> },
     /// Sent to agents with a proxy: in full after their first report, then when endpoints change.
     Routes(Routes),
-    /// Changes the agent's [`MeasurementPlan`] for this connection. From [`Level::MEASUREMENTS`] on.
+    /// Changes the agent's [`MeasurementPlan`] for this connection.
     Measure(MeasurementChanges),
     /// Sent to agents that answer DNS queries: in full after the registration, then when it changes.
     Catalog(CatalogChanges),
-    /// Asks for the agent's copy of the catalog, which is newer than a restored state. From [`Level::RECOVERY`] on.
+    /// Asks for the agent's copy of the catalog, which is newer than a restored state.
     SendCatalog,
     /// Sent only while the leader is in contact with its quorum.
     HeartbeatAck { fence: Fence, seq: u64 },
     /// The response to [`FromAgent::UnusedVolumes`]: those to delete at once.
     RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
-    /// From a framework for one of its custom executors. It may be lost. From [`Level::FRAMEWORKS`] on.
+    /// From a framework for one of its custom executors. It may be lost.
     ExecutorMessage { fence: Fence, executor: TaskId, data: FileContent },
     /// The response to [`ImageReport::Unused`]: the images that no app or job needs.
     RemoveImages { fence: Fence, images: Vec<UnusedImage> },
     /// What to do with volumes of the latest [`FromAgent::Volumes`]. All others stay as they are.
     ChangeVolumes { fence: Fence, actions: Vec<(InstanceId, VolumeAction)> },
-    /// Sent after the registration, when they change, and before an assignment that needs another login. From
-    /// [`Level::V0_3`] on.
+    /// Sent after the registration, when they change, and before an assignment that needs another login.
     Settings { fence: Fence, settings: SharedSettings },
-    /// The response to a [`FromAgent::Machine`] with such volumes, by their names. From [`Level::V0_4`] on.
+    /// The response to a [`FromAgent::Machine`] with such volumes, by their names.
     ImageVolumes { fence: Fence, statuses: Vec<(String, ImageVolumeStatus)> },
-    /// Repeated until the result is recorded. From [`Level::V0_4`] on.
+    /// Repeated until the result is recorded.
     PullImages { fence: Fence, pull: ImagePull },
 }
 
@@ -306,7 +316,7 @@ pub struct ImagePull {
     pub launches: Vec<TaskLaunch>,
 }
 
-/// All that an agent with a revoked key gets. From [`Level::V0_4`] on.
+/// All that an agent with a revoked key gets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToRemovedAgent {
     /// Stop all tasks and close all ports. Only the leader sends it: another master may not know of a later join.
@@ -349,21 +359,5 @@ mod tests {
             silence.map(|silence| can_skip_heartbeat_ack(silence, interval)),
             [true, true, true, true, false, false, false]
         );
-    }
-
-    /// The heartbeat format before `quiet` was added.
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum OldMessage {
-        Heartbeat { seq: u64 },
-    }
-
-    #[test]
-    fn keeps_heartbeats_compatible_with_previous_version() {
-        let old = rmp_serde::to_vec_named(&OldMessage::Heartbeat { seq: 3 }).unwrap();
-        let heartbeat = FromAgent::Heartbeat { seq: 3, quiet: false };
-        assert_eq!(rmp_serde::from_slice::<FromAgent>(&old).unwrap(), heartbeat);
-        assert_eq!(rmp_serde::to_vec_named(&heartbeat).unwrap(), old);
-        let quiet = rmp_serde::to_vec_named(&FromAgent::Heartbeat { seq: 3, quiet: true }).unwrap();
-        assert_eq!(rmp_serde::from_slice::<OldMessage>(&quiet).unwrap(), OldMessage::Heartbeat { seq: 3 });
     }
 }

@@ -1,4 +1,4 @@
-//! What routing tables say about the networks of projects. Only agents of level 6 get these parts.
+//! What routing tables say about the networks of projects.
 
 use std::fmt;
 
@@ -21,15 +21,6 @@ impl ProjectChanges {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
-
-    /// Leaves what an agent below [`Level::V0_4`](crate::domain::Level::V0_4) may get.
-    pub fn remove_direct_routes(&mut self) {
-        for app in &mut self.apps {
-            app.scale = AppScale::default();
-            app.tasks.retain(|task| task.weight.is_some() || !task.private_ports.is_empty());
-            app.tasks.iter_mut().for_each(|task| task.phase = TaskPhase::default());
-        }
-    }
 }
 
 /// An app on the network of its project.
@@ -38,7 +29,7 @@ pub struct ProjectApp {
     pub app: AppId,
     /// In lower case.
     pub names: Vec<String>,
-    /// All live ones. Release 0.3.0 sends only those that get connections, or have private ports.
+    /// All live ones.
     pub tasks: Vec<ProjectTask>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub scale: AppScale,

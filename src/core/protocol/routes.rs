@@ -82,31 +82,6 @@ impl From<EncodedRoutes<'_>> for ServiceRoutes {
     }
 }
 
-impl ServiceRoutes {
-    /// Leaves what a proxy below level 6 may get. A protected port keeps its host names without any instance, so that its
-    /// requests go to no less exact route.
-    pub fn remove_front_door(&mut self) {
-        let exposure = &mut self.exposure;
-        if exposure.protection.take().is_some() {
-            self.endpoints.clear();
-        }
-        exposure.hosts.retain(|route| route.target.is_none());
-        exposure.former_hosts.retain(|route| route.target.is_none());
-        (exposure.is_sticky, exposure.keeps_plain_http) = (false, false);
-    }
-
-    /// What a proxy below level 4 may get. `None` if it would serve the port wrongly.
-    pub fn without_ingress(self) -> Option<Self> {
-        let mode = match self.mode {
-            _ if self.exposure.is_private || self.exposure.group.is_some() => return None,
-            TrafficMode::Udp => return None,
-            TrafficMode::Grpc | TrafficMode::Tcp => TrafficMode::Tcp,
-            TrafficMode::Http => TrafficMode::Http,
-        };
-        Some(Self { mode, exposure: Exposure::default(), ..self })
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub task: TaskId,

@@ -35,7 +35,7 @@ pub enum VolumeJob {
         app: AppId,
         backup: String,
         volume: InstanceId,
-        /// The directories to restore; all if it is empty. Sent only to agents of level 7, like `TakeOver`.
+        /// The directories to restore; all if it is empty.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         only: Vec<String>,
     },
@@ -47,7 +47,7 @@ pub enum VolumeJob {
         from: InstanceId,
         to: InstanceId,
     },
-    /// Finds out who has used the store. Sent only to agents of level 7.
+    /// Finds out who has used the store.
     Survey {
         store: BackupStore,
     },
@@ -67,7 +67,6 @@ pub struct BackupJob {
     pub now: Timestamp,
     /// Whether to prune and check the repository.
     pub maintain: bool,
-    /// Agents before level 7 ignore it.
     #[serde(default)]
     pub context: BackupContext,
 }

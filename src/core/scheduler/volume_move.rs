@@ -4,7 +4,7 @@ use super::constraints::{ConstraintSet, counted_task_for};
 use super::free_capacity::AgentCapacity;
 use super::requirements::Requirements;
 use super::{feasibility, load};
-use crate::domain::{AgentId, AppId, Level, Resources};
+use crate::domain::{AgentId, AppId, Resources};
 use crate::state::{AgentRow, ClusterState, PersistentVolume};
 
 /// Returns what the instances of the volume need on `target`, without their ports.
@@ -20,7 +20,7 @@ pub fn check_move_target(
     if target.info.id == volume.agent {
         return Err(format!("the volume is on {host} already"));
     }
-    if target.info.level < Level::V0_3 {
+    if !target.info.is_supported() {
         return Err(format!("agent {host} is of an earlier release; upgrade it"));
     }
     let capacity = AgentCapacity::of(target, state.drains.contains(&target.info.id), AgentRow::available);
@@ -86,7 +86,7 @@ pub fn choose_restore_agent<'a>(state: &'a ClusterState, owner: &AppId) -> Optio
         apps.map(|it| (ConstraintSet::of(state, it), it.spec.needed_capabilities())).collect();
     let suits = |row: &AgentRow| {
         let is_active =
-            row.can_run_tasks() && !state.drains.contains(&row.info.id) && row.info.level >= Level::V0_3;
+            row.can_run_tasks() && !state.drains.contains(&row.info.id) && row.info.is_supported();
         is_active
             && needs
                 .iter()

@@ -70,8 +70,7 @@ async fn link(
     loop {
         for master in masters {
             match master.service.add_link(&caller, &name, &request).await {
-                Err(ServiceError::NotLeader | ServiceError::Unavailable(_) | ServiceError::NeedsLevel(_)) => {
-                }
+                Err(ServiceError::NotLeader | ServiceError::Unavailable(_)) => {}
                 result => return result,
             }
         }

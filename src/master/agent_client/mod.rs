@@ -85,15 +85,15 @@ impl AgentClient {
         }
     }
 
-    /// Opens a connection, and authenticates on it if the agent supports that.
+    /// Opens a connection, and authenticates on it.
     async fn connect(&self, agent: &AgentInfo) -> Result<Box<dyn Io>, AgentError> {
+        if !agent.is_supported() {
+            return Err(AgentError::Outdated { hostname: agent.hostname.clone() });
+        }
         let stream = TcpStream::connect(http_address(agent).as_str()).await;
         let stream = stream.map_err(|error| AgentError::unreachable(agent, &error))?;
         // Interactive commands send single keystrokes, which must not be delayed.
         let _ = stream.set_nodelay(true);
-        if !knows_masters(agent) {
-            return Ok(Box::new(stream));
-        }
         let mut request = Request::post(MASTER_PATH)
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, MASTER_PROTOCOL);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{AgentClient, AgentError};
 use platformd_base::env::random_uuid;
-use platformd_core::domain::{AgentId, AgentInfo, InstanceId, Level, VolumeFailure, format_size};
+use platformd_core::domain::{AgentId, AgentInfo, InstanceId, VolumeFailure, format_size};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{VolumeMove, codec};
 
@@ -40,13 +40,9 @@ fn encode(id: &str) -> String {
 }
 
 impl AgentClient {
-    fn agent_with_jobs(&self, agent: &AgentId) -> Result<Arc<AgentInfo>, AgentError> {
+    fn agent_info(&self, agent: &AgentId) -> Result<Arc<AgentInfo>, AgentError> {
         let info = self.store.snapshot().agents.get(agent).map(|row| Arc::clone(&row.info));
-        let info = info.ok_or_else(|| AgentError::Unknown(agent.clone()))?;
-        if info.level < Level::V0_3 {
-            return Err(AgentError::Outdated { hostname: info.hostname.clone() });
-        }
-        Ok(info)
+        info.ok_or_else(|| AgentError::Unknown(agent.clone()))
     }
 
     /// Starts a job unless the agent knows the id.
@@ -69,7 +65,7 @@ impl AgentClient {
     }
 
     async fn ask(&self, agent: &AgentId, id: &str, job: Option<Bytes>) -> Result<VolumeJobState, AgentError> {
-        let info = self.agent_with_jobs(agent)?;
+        let info = self.agent_info(agent)?;
         let unreadable = || AgentError::Unreadable { hostname: info.hostname.clone() };
         let path = format!("/v1/volume-jobs/{}", encode(id));
         let upload_time =
@@ -158,7 +154,7 @@ impl AgentClient {
 
     /// Streams a volume from its agent to the target. Each of them records the digest as the job with the id of `copy`.
     pub(crate) async fn copy_volume(&self, row: &VolumeMove, copy: &InstanceId) -> Result<(), AgentError> {
-        let (from, to) = (self.agent_with_jobs(&row.from)?, self.agent_with_jobs(&row.to)?);
+        let (from, to) = (self.agent_info(&row.from)?, self.agent_info(&row.to)?);
         let path = |volume: &InstanceId| {
             format!("/v1/volumes/{}?job={}", encode(volume.as_str()), encode(copy.as_str()))
         };

@@ -56,6 +56,7 @@ impl AgentAddresses {
             // An agent that listens on loopback does not expect masters from other machines.
             let due = state.agents.values().filter(|row| {
                 row.availability == AgentAvailability::Registered
+                    && row.info.is_supported()
                     && checks.get(&row.info.id).is_none_or(is_due)
                     && Address::parse(&row.info.http).is_some_and(|address| !address.is_loopback())
             });

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use platformd_base::transport::{Authority, CertificateError};
-use platformd_core::domain::Level;
 use platformd_core::state::{AuthorityRow, ClusterState, Command};
 use tokio::time::Instant;
 
@@ -77,9 +76,6 @@ impl Controller for ApiAuthority {
 
 /// Creates the authority, encrypts its key once the cluster has a secret, or replaces one whose key is lost for good.
 pub fn next_authority(state: &ClusterState, keyring: &Keyring) -> Result<Option<Command>, KeyError> {
-    if state.level() < Level::ACCESS {
-        return Ok(None);
-    }
     let stored = state.authority();
     let opened = stored.map(|row| (row, keyring.open(state, AuthorityRow::KEY_NAME, &row.key)));
     let authority = match opened {

@@ -23,7 +23,7 @@ use platformd_base::env;
 use platformd_base::store::View;
 use platformd_base::transport::AcmeClient;
 use platformd_core::domain::AcmeSettings;
-use platformd_core::domain::{Level, Timestamp};
+use platformd_core::domain::Timestamp;
 use platformd_core::planner::certificates::{CertificatePlanner, Step, backoff, pace_order};
 use platformd_core::state::Command;
 use platformd_core::state::OwnSettings;
@@ -107,9 +107,6 @@ impl HostCertificates {
         // Before the snapshot, which then has the results of these orders.
         self.orders.retain(|_, task| !task.is_finished());
         let (view, now) = self.store.snapshot();
-        if view.level() < Level::INGRESS {
-            return Ok(None);
-        }
         let retries = self.follow_settings(&view, now);
         if !retries.is_empty() {
             return record(&self.store, retries).await.map(|_| None);

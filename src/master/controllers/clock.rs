@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{Controller, ControllerError, LeaderStore};
-use platformd_core::domain::{CLOCK_TOLERANCE, Level};
+use platformd_core::domain::CLOCK_TOLERANCE;
 use platformd_core::state::Command;
 
 /// There is no event for a change of the clock.
@@ -14,28 +14,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct TimeCorrector {
     store: LeaderStore,
-    has_warned: bool,
 }
 
 impl TimeCorrector {
     pub(super) fn new(store: LeaderStore) -> Self {
-        Self { store, has_warned: false }
+        Self { store }
     }
 
     async fn correct(&mut self) -> Result<Option<Instant>, ControllerError> {
         let (view, _) = self.store.snapshot();
         let (from, to) = (view.now, self.store.clock());
-        if from.since(to) <= CLOCK_TOLERANCE {
-            self.has_warned = false;
-        } else if view.level() >= Level::RECOVERY {
+        if from.since(to) > CLOCK_TOLERANCE {
             self.store.propose(vec![Command::CorrectTime { to }]).await?;
             tracing::warn!(%from, %to, "cluster time set back to the leader's clock");
-        } else if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!(
-                cluster_time = %from,
-                clock = %to,
-                "clock is behind the cluster time, so backoffs and schedules wait; upgrade all masters to correct it"
-            );
         }
         Ok(Some(Instant::now() + CHECK_INTERVAL))
     }

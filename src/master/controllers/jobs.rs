@@ -9,7 +9,7 @@ use super::instances::{InstanceIdGenerator, scan};
 use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
 use platformd_base::env::random_uuid;
-use platformd_core::domain::{JobId, Level, RunCause, Timestamp};
+use platformd_core::domain::{JobId, RunCause, Timestamp};
 use platformd_core::planner::{JobIntent, JobPlanner, plan_start};
 use platformd_core::state::{ClusterState, Command};
 
@@ -59,7 +59,7 @@ fn command(
         JobIntent::Start { job, cause } => {
             let start = plan_start(state, job, cause, now, random_uuid().as_u128(), &mut |run| ids.next(run));
             match start.cause {
-                RunCause::Schedule { due, .. } if state.level() >= Level::RECOVERY => {
+                RunCause::Schedule { due, .. } => {
                     let first_missed = missed.get(&(start.job.clone(), due)).copied();
                     Command::StartScheduledRun { start: Box::new(start), first_missed }
                 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{AgentConnections, Controller, ControllerError, LeaderStore};
 use platformd_base::store::View;
-use platformd_core::domain::{Level, TaskId, TaskState};
+use platformd_core::domain::{TaskId, TaskState};
 use platformd_core::state::{ClusterState, Command, InstanceRow, TaskRow};
 
 pub(super) struct UnsentRuns {
@@ -30,7 +30,7 @@ impl UnsentRuns {
     async fn requeue(&mut self) -> Result<Option<Instant>, ControllerError> {
         let (view, _) = self.store.snapshot();
         let previous = std::mem::replace(&mut self.previous, View::clone(&view));
-        if view.runs.is_empty() || view.level() < Level::RECOVERY {
+        if view.runs.is_empty() {
             self.staged.clear();
             return Ok(None);
         }

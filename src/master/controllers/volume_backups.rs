@@ -16,9 +16,7 @@ use crate::agent_client::{AgentClient, unexpected_output};
 use crate::service::ClusterService;
 use platformd_base::env::{self, random_uuid};
 use platformd_base::store::View;
-use platformd_core::domain::{
-    AgentId, CompletedBackup, FileContent, InstanceId, Level, Timestamp, VolumeFailure,
-};
+use platformd_core::domain::{AgentId, CompletedBackup, FileContent, InstanceId, VolumeFailure};
 use platformd_core::planner::volume_backups::{backup_context, is_maintenance_due, plan_backups};
 use platformd_core::protocol::volume_jobs::{BackupJob, BackupSource, VolumeJob, VolumeJobOutput};
 use platformd_core::state::{BackupChange, BackupSubject, ClusterState, Command};
@@ -110,13 +108,7 @@ impl BackupRunner {
     ) -> Result<CompletedBackup, VolumeFailure> {
         let job = VolumeJob::BackUp(Box::new(self.backup_job(subject, agent).await?));
         match self.agents.run_job(agent, id, job, SILENCE_MAX).await? {
-            VolumeJobOutput::BackedUp(mut completed) => {
-                // Earlier masters would drop these fields, and so have another state.
-                if self.store.snapshot().0.level() < Level::V0_4 {
-                    (completed.backup.tags, completed.report) = Default::default();
-                }
-                Ok(completed)
-            }
+            VolumeJobOutput::BackedUp(completed) => Ok(completed),
             _ => Err(unexpected_output()),
         }
     }
@@ -148,9 +140,6 @@ impl BackupRunner {
             }
         };
         let context = backup_context(&state, subject, now);
-        // An earlier agent would expire the backups of other clusters by their age. With this time, none is old.
-        let knows_clusters = state.agents.get(agent).is_some_and(|row| row.info.level >= Level::V0_4);
-        let now = if knows_clusters { now } else { Timestamp::default() };
         Ok(BackupJob { store, volume, source, keep, existing, now, maintain, context })
     }
 }

@@ -38,19 +38,18 @@ pub(super) async fn admit_session(
         listening_since: sessions.listening_since(leadership.term),
         status: sessions.connection_status(agent),
     };
-    let (is_initialized, level, decision) = {
+    let (level, decision) = {
         let view = store.snapshot();
-        (view.cluster.is_some(), view.level(), admit(&view, register, contact, Instant::now()))
+        (view.level(), admit(&view, register, contact, Instant::now()))
     };
+    // The leader is about to raise the level, or to give a new cluster its identity.
+    if level < Level::MIN {
+        connection.send(&FromMaster::Redirect { leader: None }).await?;
+        return Ok(None);
+    }
     match decision {
         RegistrationDecision::Unchanged => {}
         RegistrationDecision::Refused(reason) => return refuse(connection, agent, reason).await,
-        // A new cluster gets its level with its identity. Before that, the agent would be recorded without the fields of
-        // that level, and could get tasks that it refuses.
-        RegistrationDecision::Record(_) if !is_initialized => {
-            connection.send(&FromMaster::Redirect { leader: None }).await?;
-            return Ok(None);
-        }
         RegistrationDecision::Record(command) => {
             sessions.expect_agent(agent);
             match store.propose(vec![command], Some(leadership.term)).await {
@@ -88,6 +87,17 @@ pub(super) async fn admit_session(
         return Ok(None);
     }
     Ok(Some(AdmittedSession { entry, term: leadership.term, level }))
+}
+
+/// Whether an agent that is too old for work gets this message. It stays connected, so that its tasks are not replaced.
+pub(super) fn is_known_to_every_release(message: &FromMaster) -> bool {
+    matches!(
+        message,
+        FromMaster::Redirect { .. }
+            | FromMaster::Assign { .. }
+            | FromMaster::Acknowledge { .. }
+            | FromMaster::HeartbeatAck { .. }
+    )
 }
 
 async fn refuse(

@@ -9,9 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::routes::wait_for_change;
 use platformd_base::store::{StateStore, View};
-use platformd_core::domain::Level;
 use platformd_core::endpoints::{Catalog, SharedCatalog};
-use platformd_core::protocol::{CatalogChanges, DatacenterChanges, Fence, MasterAddress, protocol_version};
+use platformd_core::protocol::{CatalogChanges, DatacenterChanges, Fence, MasterAddress};
 
 /// Keeps messages far below the maximum frame size: an instance takes about 200 bytes.
 const INSTANCES_PER_MESSAGE_MAX: usize = 50_000;
@@ -73,10 +72,8 @@ impl SentCatalog {
     }
 
     /// Whether the master of a restored cluster asks this agent for its copy of the catalog.
-    pub(super) fn should_request_copy(&self, protocol: u16) -> bool {
-        self.is_needed
-            && protocol >= protocol_version(Level::RECOVERY)
-            && self.catalog.count_request() <= COPIES_MAX
+    pub(super) fn should_request_copy(&self) -> bool {
+        self.is_needed && self.catalog.count_request() <= COPIES_MAX
     }
 
     /// See [`SharedCatalog::offer`].
@@ -87,14 +84,13 @@ impl SentCatalog {
     }
 
     /// Returns the messages that update the agent's copy to `view`, which includes all that earlier leaders sent.
-    pub(super) fn next_messages(&mut self, view: &View, fence: Fence, agent: Level) -> Vec<CatalogChanges> {
+    pub(super) fn next_messages(&mut self, view: &View, fence: Fence) -> Vec<CatalogChanges> {
         let catalog = self.catalog.at(view);
         if view.is_braked_after_restore() && !catalog.is_inherited() {
             return Vec::new();
         }
         let fence = Fence { index: catalog.index(), ..fence };
-        let mut changes = catalog.changes_since(self.sent.as_deref(), fence);
-        changes.datacenters.take_if(|_| agent < Level::DATACENTERS);
+        let changes = catalog.changes_since(self.sent.as_deref(), fence);
         self.sent = Some(catalog);
         if changes.is_empty() { Vec::new() } else { split(changes) }
     }

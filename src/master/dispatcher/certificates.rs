@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use crate::keyring::Keyring;
 use platformd_base::store::View;
-use platformd_core::domain::Level;
 use platformd_core::protocol::{AcmeChallenge, HostCertificate, IngressChanges, IngressReport, Routes};
 use platformd_core::state::certificates::{Certificates, OwnNames, StoredCertificate};
 use platformd_core::state::{ClusterState, Table};
@@ -101,11 +100,11 @@ impl SentCertificates {
         Self { keyring, ..Self::default() }
     }
 
-    /// Returns whether the proxy needs more than before. `level` is that of its agent.
-    pub(super) fn on_report(&mut self, ingress: &IngressReport, level: Level) -> bool {
+    /// Returns whether the proxy needs more than before.
+    pub(super) fn on_report(&mut self, ingress: &IngressReport) -> bool {
         let before = (self.has_http, self.has_https);
-        self.has_http |= level >= Level::INGRESS && ingress.http.is_some();
-        self.has_https |= level >= Level::INGRESS && ingress.https.is_some();
+        self.has_http |= ingress.http.is_some();
+        self.has_https |= ingress.https.is_some();
         before != (self.has_http, self.has_https)
     }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use platformd_core::domain::image::{IMAGE_NAME_BYTES_MAX, UNUSED_IMAGES_MAX};
 use platformd_core::domain::{
-    AgentId, AppId, DockerImage, ImageName, LaunchContainer, Level, PinnedImages, PullProgress, Timestamp,
+    AgentId, AppId, DockerImage, ImageName, LaunchContainer, PinnedImages, PullProgress, Timestamp,
     UnusedImage,
 };
 use platformd_core::state::ClusterState;
@@ -80,5 +80,5 @@ fn is_deadline_near(state: &ClusterState, app: &AppId, now: Timestamp) -> bool {
     let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
     let Some((rollout, current)) = rollout.zip(state.current(app)) else { return false };
     let deadline = current.spec.upgrade.options.deadline();
-    state.level() >= Level::V0_2 && now.since(rollout.progress_at) >= deadline / 2
+    now.since(rollout.progress_at) >= deadline / 2
 }

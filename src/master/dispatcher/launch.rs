@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{images, pod, task_env};
 use platformd_core::domain::{
     AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, InstanceId, KeyChangeAction,
-    LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Level, Network,
-    PinnedImages, Port, PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+    LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages,
+    Port, PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -110,7 +110,7 @@ fn required_volume(
         spec.project_volumes().next()?;
         &state.volume_row(&task.agent, &state.project_volume_for(&row.app)?.volume)?.instance
     };
-    (state.agents.get(&task.agent)?.info.level.min(state.level()) >= Level::V0_4).then(|| volume.clone())
+    Some(volume.clone())
 }
 
 fn process_volumes(spec: &RunSpec) -> Vec<Volume> {

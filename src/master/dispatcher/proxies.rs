@@ -46,7 +46,7 @@ struct Reports {
 
 #[derive(Default)]
 struct Proxy {
-    /// Whether a draining instance must wait for this proxy before it stops. True while the proxy's agent is reachable.
+    /// Whether a draining instance must wait for this proxy before it stops. True while the proxy gets routes.
     is_awaited: bool,
     /// State index of the routing table that the proxy has applied; 0 before the first report.
     applied: u64,
@@ -126,7 +126,7 @@ impl Proxies {
         let reports = self.reports.lock();
         let with_ingress = reports.proxies.iter().filter(|(agent, proxy)| {
             proxy.ingress != IngressReport::default()
-                && view.agents.get(*agent).is_some_and(|row| row.has_reachable_proxy())
+                && view.agents.get(*agent).is_some_and(|row| gets_routes(row))
         });
         with_ingress.map(|(agent, proxy)| (agent.clone(), proxy.ingress.clone())).collect()
     }
@@ -188,6 +188,10 @@ impl Proxies {
     }
 }
 
+fn gets_routes(row: &AgentRow) -> bool {
+    row.has_reachable_proxy() && row.info.is_supported()
+}
+
 impl Reports {
     fn update(&mut self, agent: &AgentId, change: impl FnOnce(&mut Proxy)) {
         let proxy = self.proxies.entry(agent.clone()).or_default();
@@ -213,10 +217,9 @@ impl Reports {
 
     fn update_awaited(&mut self, agents: &Table<AgentId, AgentRow>) {
         let previous = std::mem::replace(&mut self.agents, agents.clone());
-        let is_awaited = |row: &AgentRow| row.has_reachable_proxy();
         for change in agents.changes_since(&previous) {
-            let is_awaited_now = change.after.is_some_and(|row| is_awaited(row));
-            if is_awaited_now != change.before.is_some_and(|row| is_awaited(row)) {
+            let is_awaited_now = change.after.is_some_and(|row| gets_routes(row));
+            if is_awaited_now != change.before.is_some_and(|row| gets_routes(row)) {
                 self.update(change.key, |proxy| proxy.is_awaited = is_awaited_now);
             }
         }

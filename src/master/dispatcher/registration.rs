@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::ConnectionStatus;
 use platformd_base::transport::PublicKey;
 use platformd_core::domain::{AgentId, AgentInfo, agent_limits};
-use platformd_core::protocol::{PROTOCOL_VERSION, Register};
+use platformd_core::protocol::Register;
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, Command};
 
 /// How long the recorded agent must have been silent before a copy of it can take over its id.
@@ -38,10 +38,7 @@ pub(super) fn admit(
     now: Instant,
 ) -> RegistrationDecision {
     let refuse = RegistrationDecision::Refused;
-    let info = &register.agent.at_level(state.level());
-    if register.protocol == 0 {
-        return refuse(format!("unsupported protocol version 0; this master has version {PROTOCOL_VERSION}"));
-    }
+    let info = &register.agent;
     if let (Some(theirs), Some(ours)) = (&register.cluster, &state.cluster)
         && theirs != ours
     {

@@ -26,7 +26,7 @@ impl PendingReport {
     pub(super) fn is_needed(&self, agent: &AgentId, state: &ClusterState) -> bool {
         match self {
             Self::Statuses(_) | Self::HeldPorts(_) | Self::SlowPull(_) => true,
-            Self::Volumes(volumes) => super::volumes::is_unrecorded(agent, volumes, state),
+            Self::Volumes(volumes) => state.differs_from_volumes(agent, volumes),
             Self::Digests(task, digests) => state.compare_images(agent, task, digests).is_some(),
             Self::Pulled(result) => {
                 state.task(&result.task).is_some_and(|(row, _)| state.awaited_pull(row).is_some())

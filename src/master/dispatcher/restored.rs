@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::assignments::missing_tasks;
-use platformd_core::domain::{AgentId, Level, TaskId, TaskState, TaskStatus, Timestamp};
+use platformd_core::domain::{AgentId, TaskId, TaskState, TaskStatus, Timestamp};
 use platformd_core::protocol::{FromMaster, Register};
 use platformd_core::state::{ClusterState, Command};
 
@@ -25,7 +25,7 @@ pub(super) fn is_allowed_while_braked(message: &FromMaster) -> bool {
 /// The command that makes a cluster count as restored, if an agent has seen log entries that it lacks.
 pub(super) fn lost_log(state: &ClusterState, register: &Register, state_at: Timestamp) -> Option<Command> {
     let seen = register.seen.as_ref().filter(|seen| state.cluster.as_ref() == Some(&seen.cluster))?;
-    let is_lost = seen.epoch == state.epoch && seen.index > state.index && state.level() >= Level::V0_3;
+    let is_lost = seen.epoch == state.epoch && seen.index > state.index;
     is_lost.then(|| Command::RecordLostLog { epoch: state.epoch.saturating_add(1), state_at })
 }
 

@@ -19,7 +19,7 @@ use super::projects::ServedProjects;
 use super::{MasterAddresses, Proxies};
 use crate::keyring::Keyring;
 use platformd_base::store::{Leadership, StateStore, View};
-use platformd_core::domain::{AgentId, AppId, Level, Setting};
+use platformd_core::domain::{AgentId, AppId, Setting};
 use platformd_core::endpoints::{AppHosts, RouteChanges, RoutingTable, cluster_hosts};
 use platformd_core::protocol::{Fence, LoadBalancing, Routes, ServiceRoutes};
 
@@ -170,8 +170,6 @@ pub(super) struct SentRoutes {
     has_earlier_table: bool,
     /// Apps whose routes were not sent, because of a [`Handover`].
     left_out: Arc<BTreeSet<AppId>>,
-    /// The lower one of the cluster's and the agent's.
-    level: Level,
     /// With whether assigned ports are guarded.
     cluster_hosts: Option<(Arc<Vec<String>>, bool)>,
     projects: Option<ServedProjects>,
@@ -184,7 +182,6 @@ impl SentRoutes {
     pub(super) fn new(
         published: watch::Receiver<PublishedRoutes>,
         has_earlier_table: bool,
-        level: Level,
         keyring: Keyring,
     ) -> Self {
         Self {
@@ -192,7 +189,6 @@ impl SentRoutes {
             sent: None,
             has_earlier_table,
             left_out: Arc::default(),
-            level,
             cluster_hosts: None,
             projects: None,
             load_balancing: None,
@@ -228,48 +224,23 @@ impl SentRoutes {
         }
         // Changes leave the other routes of a proxy as they are, while a full table replaces them.
         changes.services.retain(|routes| !waiting.contains(&routes.app));
-        if self.level < Level::V0_3 {
-            // Such a proxy would admit the containers of other projects.
-            let isolated =
-                changes.services.extract_if(.., |it| it.exposure.is_private && it.exposure.is_of_project);
-            changes.removed.extend(isolated.map(|routes| routes.service_port));
-            changes.services.iter_mut().for_each(ServiceRoutes::remove_front_door);
-        }
-        if self.level < Level::INGRESS {
-            for routes in std::mem::take(&mut changes.services) {
-                let port = routes.service_port;
-                match routes.without_ingress() {
-                    Some(routes) => changes.services.push(routes),
-                    None => changes.removed.push(port),
-                }
-            }
-        }
         let is_full = sends_all && waiting.is_empty();
         if is_full {
             changes.removed.clear();
         }
         let mut messages = messages(&fence, is_full, changes, &self.passwords);
         self.certificates.add_to(&mut messages, &published.certificates);
-        if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_3) {
-            first.ingress.projects = published.projects.changes_since(self.projects.as_ref());
-            if self.level < Level::V0_4 {
-                first.ingress.projects.remove_direct_routes();
-            }
-            self.projects = Some(published.projects);
-        }
-        if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_4) {
-            let current = published.load_balancers.for_agent(agent);
-            let sent = self.load_balancing.replace(current.clone());
-            first.ingress.load_balancing = Some(current).filter(|it| sent.as_ref() != Some(it));
-        }
+        let Some(first) = messages.first_mut() else { return messages };
+        first.ingress.projects = published.projects.changes_since(self.projects.as_ref());
+        self.projects = Some(published.projects);
+        let current = published.load_balancers.for_agent(agent);
+        let sent = self.load_balancing.replace(current.clone());
+        first.ingress.load_balancing = Some(current).filter(|it| sent.as_ref() != Some(it));
         let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;
         let current = (Arc::clone(&hosts), trusted.is_some());
-        let is_new = self.cluster_hosts.replace(current.clone()) != Some(current);
-        if let Some(first) = messages.first_mut().filter(|_| is_new && self.level >= Level::INGRESS) {
-            let knows_networks = self.level >= Level::V0_3;
-            let known = hosts.iter().filter(|host| knows_networks || !host.contains('/'));
-            first.ingress.cluster_hosts = Some(known.cloned().collect());
-            first.ingress.guards_ports = knows_networks && trusted.is_some();
+        if self.cluster_hosts.replace(current.clone()) != Some(current) {
+            first.ingress.cluster_hosts = Some(hosts.to_vec());
+            first.ingress.guards_ports = trusted.is_some();
         }
         messages
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::keyring::Keyring;
-use platformd_core::domain::{FileContent, LaunchSecret, Level, TaskLaunch, TaskState};
+use platformd_core::domain::{FileContent, LaunchSecret, TaskLaunch, TaskState};
 use platformd_core::protocol::Assignment;
 use platformd_core::state::ClusterState;
 
@@ -21,11 +21,6 @@ pub(super) fn add_values(keyring: &Keyring, state: &ClusterState, assignments: &
         let Some((row, task)) = state.task(&launch.task) else { return true };
         let revisions = state.app_version_of(row).map(|version| &version.spec.secret_revisions);
         let Some(revisions) = revisions.filter(|revisions| !revisions.is_empty()) else { return true };
-        // The agent was downgraded after the placement, and would use its own files.
-        if state.agents.get(&task.agent).is_none_or(|agent| agent.info.level < Level::ACCESS) {
-            tracing::warn!(task = %task.id, agent = %task.agent, "task not sent; upgrade the agent for secrets");
-            return false;
-        }
         let mut opener = Opener { keyring, state, revisions, bytes: 0, is_complete: true };
         opener.add_to(launch);
         opener.is_complete || task.status.state == TaskState::Staging

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::event::{ClosedBy, SessionEvent, check_sent, event_of, next_change, next_interruption};
-use super::admission::{AdmittedSession, admit_session};
+use super::admission::{AdmittedSession, admit_session, is_known_to_every_release};
 use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, split_into_messages,
 };
@@ -32,7 +32,6 @@ use super::{Dispatcher, Proxies, Pulls, fence};
 use platformd_base::store::{Leadership, ProposeError, StateStore, View};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AgentId, Incarnation, Level, UpdateId};
-use platformd_core::protocol::protocol_version;
 use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, Register};
 use platformd_core::state::Command;
 
@@ -73,10 +72,10 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 incarnation_checked_at: None,
                 term,
                 level,
-                agent_level: register.agent.level,
+                is_supported: register.agent.is_supported(),
                 sent_assignments: SentAssignments::new(),
                 sent_pulls: SentPulls::default(),
-                sent_settings: SentSettings::new(register.protocol.min(protocol_version(level))),
+                sent_settings: SentSettings::default(),
                 published_routes: routes.subscribe(),
                 sent_routes: None,
                 sent_catalog: SentCatalog::new(
@@ -86,10 +85,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 ),
                 proxies: Arc::clone(proxies),
                 pulls: dispatcher.pulls(),
-                measurements: AgentMeasurements::new(
-                    dispatcher.measurements(),
-                    level.min(register.agent.level),
-                ),
+                measurements: AgentMeasurements::new(dispatcher.measurements()),
                 volumes: AgentVolumes::default(),
                 pending: VecDeque::new(),
                 is_suspended: false,
@@ -125,9 +121,10 @@ struct Session {
     /// Index of the latest state that was found to contain `incarnation`.
     incarnation_checked_at: Option<u64>,
     term: u64,
-    /// The session ends when the level of the cluster rises, so that the agent registers with the fields of that level.
+    /// The session ends when the level of the cluster rises, so that the agent learns the protocol of that level.
     level: Level,
-    agent_level: Level,
+    /// If not, the agent is only told which tasks to stop.
+    is_supported: bool,
     sent_assignments: SentAssignments,
     sent_pulls: SentPulls,
     sent_settings: SentSettings,
@@ -243,7 +240,7 @@ impl Session {
     /// Records the end of tasks that the agent has lost, then sends all assignments. Returns messages that the agent sent
     /// meanwhile.
     async fn reconcile(&mut self, register: Register) -> Result<VecDeque<FromAgent>, ClosedBy> {
-        if self.is_braked && self.sent_catalog.should_request_copy(register.protocol) {
+        if self.is_braked && self.sent_catalog.should_request_copy() {
             self.send(&FromMaster::SendCatalog).await?;
             self.flush().await?;
         }
@@ -306,6 +303,7 @@ impl Session {
         mut assignments: Vec<Assignment>,
         is_complete: bool,
     ) -> Result<(), ClosedBy> {
+        assignments.retain(|it| self.is_supported || matches!(it, Assignment::Stop { .. }));
         super::secrets::add_values(&self.keyring, view, &mut assignments);
         super::task_env::add_cluster_variables(view, self.master_urls.as_deref(), &mut assignments);
         if let Some(settings) = self.sent_settings.next(&self.keyring, view, &assignments) {
@@ -317,7 +315,7 @@ impl Session {
         }
         self.entry.record_assignments(view.index);
         let messages = split_into_messages(assignments);
-        let full = is_complete && messages.len() == 1;
+        let full = is_complete && self.is_supported && messages.len() == 1;
         for tasks in messages {
             let fence = self.fence(view)?;
             self.send(&FromMaster::Assign { fence, full, tasks }).await?;
@@ -350,7 +348,9 @@ impl Session {
 
     /// Buffers a message, which is sent by the next [`Session::flush`].
     async fn send(&mut self, message: &FromMaster) -> Result<(), ClosedBy> {
-        if self.is_braked && !is_allowed_while_braked(message) {
+        if (self.is_braked && !is_allowed_while_braked(message))
+            || (!self.is_supported && !is_known_to_every_release(message))
+        {
             return Ok(());
         }
         self.has_unsent = true;
@@ -466,7 +466,7 @@ impl Session {
         }
         let view = self.store.snapshot();
         let fence = self.fence(&view)?;
-        for changes in self.sent_catalog.next_messages(&view, fence, self.agent_level) {
+        for changes in self.sent_catalog.next_messages(&view, fence) {
             self.send(&FromMaster::Catalog(changes)).await?;
         }
         Ok(())

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use crate::keyring::{Keyring, KeyringError};
-use platformd_core::domain::{FileContent, Level, RegistryLogin, Setting};
-use platformd_core::protocol::{Assignment, SharedSettings, protocol_version};
+use platformd_core::domain::{FileContent, RegistryLogin, Setting};
+use platformd_core::protocol::{Assignment, SharedSettings};
 use platformd_core::state::{ClusterState, SettingRow, Table};
 
+#[derive(Default)]
 pub(super) struct SentSettings {
-    /// Of the connection.
-    protocol: u16,
     /// Of the images that this session has assigned.
     registries: BTreeSet<String>,
     /// With the rows from which they were made.
@@ -17,10 +16,6 @@ pub(super) struct SentSettings {
 }
 
 impl SentSettings {
-    pub(super) fn new(protocol: u16) -> Self {
-        Self { protocol, registries: BTreeSet::new(), sent: None }
-    }
-
     /// What the agent must get before `assignments`; `None` if it has that already.
     pub(super) fn next(
         &mut self,
@@ -28,9 +23,6 @@ impl SentSettings {
         state: &ClusterState,
         assignments: &[Assignment],
     ) -> Option<SharedSettings> {
-        if self.protocol < protocol_version(Level::V0_3) {
-            return None;
-        }
         let known = self.registries.len();
         for assignment in assignments {
             if let Assignment::Run(launch) = assignment {
@@ -98,7 +90,7 @@ mod tests {
         let run = [Assignment::Run(Box::new(launch))];
         cluster.record([change("one.example", Some("1")), change("two.example", Some("2"))].concat());
 
-        let (mut sent, keyring) = (SentSettings::new(protocol_version(Level::V0_3)), Keyring::default());
+        let (mut sent, keyring) = (SentSettings::default(), Keyring::default());
         let mut next = |state: &ClusterState, assignments: &[Assignment]| {
             sent.next(&keyring, state, assignments).map(|it| it.logins.into_keys().collect::<Vec<_>>())
         };
@@ -108,9 +100,5 @@ mod tests {
         assert_eq!(next(&cluster.state, &run), None);
         cluster.record(change("one.example", None));
         assert_eq!(next(&cluster.state, &[]), Some(Vec::new()));
-        assert_eq!(
-            SentSettings::new(protocol_version(Level::MEASUREMENTS)).next(&keyring, &cluster.state, &run),
-            None
-        );
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of the dispatcher with an in-memory store and hand-written agent messages.
 
+mod old_agents;
 mod routes;
+mod unneeded_tasks;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,15 +21,14 @@ use platformd_base::store::{Leadership, ProposeError, ReadError, StateStore, Vie
 use platformd_base::transport::{Connection, Purpose, Security};
 use platformd_core::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Goal, Incarnation,
-    InstanceId, Plan, PortRanges, Resources, RunSpec, Scalar, SpecVersion, TaskId, TaskState, TaskStatus,
-    Timestamp, UpdateId,
+    InstanceId, Level, Plan, PortRanges, Resources, RunSpec, Scalar, SpecVersion, TaskId, TaskState,
+    TaskStatus, Timestamp, UpdateId,
 };
 use platformd_core::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, Register, StatusUpdate, TaskReport,
+    protocol_version,
 };
 use platformd_core::state::{AppChange, Applied, Command, GroupChanges, Placement, StartDeployment};
-
-mod unneeded_tasks;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
@@ -91,9 +92,14 @@ impl StateStore for StatusRecorder {
     }
 }
 
+fn initialize(store: &InMemoryStore) {
+    let identity = Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 };
+    store.record(vec![identity, Command::RaiseLevel { level: Level::LATEST }]);
+}
+
 async fn rig() -> TestDispatcher {
     let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
-    store.record(vec![Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 }]);
+    initialize(&store);
     let dispatcher = Dispatcher::new(Arc::clone(&store) as Arc<dyn StateStore>, Arc::new(Vec::new));
     rig_with(store, dispatcher).await
 }
@@ -142,7 +148,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         has_docker: false,
         has_proxy: false,
         version: String::new(),
-        level: platformd_core::domain::Level::INITIAL,
+        level: Level::LATEST,
         refuses_processes: false,
         projects: Default::default(),
         architecture: None,
@@ -151,7 +157,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
 
 fn register(info: AgentInfo, tasks: Vec<TaskReport>) -> FromAgent {
     FromAgent::Register(Register {
-        protocol: 1,
+        protocol: protocol_version(info.level),
         cluster: None,
         seen: None,
         agent: info,
@@ -228,8 +234,17 @@ impl TestDispatcher {
     }
 }
 
-async fn receive(connection: &mut Connection) -> FromMaster {
+async fn receive_any(connection: &mut Connection) -> FromMaster {
     timeout(DEADLINE, connection.receive()).await.expect("in time").expect("readable").expect("open")
+}
+
+async fn receive(connection: &mut Connection) -> FromMaster {
+    loop {
+        match receive_any(connection).await {
+            FromMaster::Settings { .. } | FromMaster::Measure(_) => {}
+            message => return message,
+        }
+    }
 }
 
 async fn welcomed(connection: &mut Connection) -> Fence {
@@ -552,7 +567,7 @@ async fn responds_to_heartbeats_that_are_not_quiet() {
 #[tokio::test]
 async fn ignores_earlier_silence_of_reconnected_agent() {
     let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
-    store.record(vec![Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 }]);
+    initialize(&store);
     let status_recorder = Arc::new(StatusRecorder {
         store: Arc::clone(&store),
         sessions: OnceLock::new(),

@@ -1,6 +1,6 @@
 //! Tells an agent what to do with the persistent volumes that it has reported.
 
-use platformd_core::domain::{AGENT_VOLUMES_MAX, AgentId, InstanceId, Level, StoredVolume, VolumeAction};
+use platformd_core::domain::{AGENT_VOLUMES_MAX, AgentId, InstanceId, StoredVolume, VolumeAction};
 use platformd_core::state::ClusterState;
 
 /// The volumes of one connected agent.
@@ -40,24 +40,8 @@ impl AgentVolumes {
     }
 }
 
-pub(super) fn is_unrecorded(agent: &AgentId, reported: &[StoredVolume], state: &ClusterState) -> bool {
-    state.level() >= Level::RECOVERY && state.differs_from_volumes(agent, reported)
-}
-
 fn within_limits(mut volumes: Vec<StoredVolume>) -> Vec<StoredVolume> {
     volumes.retain(StoredVolume::is_within_limits);
     volumes.truncate(AGENT_VOLUMES_MAX);
     volumes
-}
-
-/// Splits the unused volumes of an agent below [`Level::RECOVERY`] into those to delete and those that remain. Such an
-/// agent has no retention, so it deletes only what a user has purged.
-pub(super) fn split_unused(
-    agent: &AgentId,
-    unused: Vec<InstanceId>,
-    state: &ClusterState,
-) -> (Vec<InstanceId>, Vec<StoredVolume>) {
-    let (purged, kept): (Vec<_>, Vec<_>) =
-        unused.into_iter().partition(|instance| state.volume_action(agent, instance) == VolumeAction::Purge);
-    (purged, within_limits(kept.into_iter().map(StoredVolume::new).collect()))
 }

@@ -2,7 +2,7 @@
 
 use platformd_core::domain::framework::Abilities;
 use platformd_core::domain::{
-    ANY_ROLE, AcceptedRoles, FrameworkId, Level, Reserved, ResourcePools, Resources, Scalar, Timestamp,
+    ANY_ROLE, AcceptedRoles, FrameworkId, Reserved, ResourcePools, Resources, Scalar, Timestamp,
 };
 use platformd_core::scheduler::IneligibleAgents;
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
@@ -56,9 +56,7 @@ impl<'a> Availability<'a> {
             _ if state.is_braked_after_restore() => {
                 Some("the brake of the restored cluster is on".to_owned())
             }
-            _ if row.info.level < Level::FRAMEWORKS => {
-                Some("agent runs a release without frameworks".to_owned())
-            }
+            _ if !row.info.is_supported() => Some("agent is too old; upgrade it".to_owned()),
             Some(reason) => Some(reason.sentence()),
             None => row.conditions.disk_pressure.clone(),
         };

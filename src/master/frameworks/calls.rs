@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::manager::{Manager, REMOVED};
 use super::proposals::Recorded;
 use super::{CallError, FrameworkCall};
-use crate::service::{AuditNotes, ServiceError};
+use crate::service::AuditNotes;
 use platformd_core::domain::framework::FrameworkInfo;
-use platformd_core::domain::{Access, FrameworkId, Goal, Level, Timestamp, quota_role_error};
+use platformd_core::domain::{Access, FrameworkId, Goal, Timestamp, quota_role_error};
 use platformd_core::state::frameworks::{FrameworkCommand, FrameworkRefusal, FrameworkRow, RemovalCause};
 use platformd_core::state::{Applied, Refusal};
 
@@ -72,9 +72,6 @@ impl Registration {
 impl Manager {
     /// Returns `None` if the state has all of it already.
     pub(super) fn register(&mut self, registration: Registration) -> Result<Option<Recorded>, CallError> {
-        if self.state.level() < Level::FRAMEWORKS {
-            return Err(ServiceError::NeedsLevel(Level::FRAMEWORKS).into());
-        }
         if let Some(error) = registration.error() {
             return Err(CallError::Refused(error));
         }

@@ -14,7 +14,7 @@ use super::{ImageStore, UPLOADS_MAX, Upload, WriteError};
 use crate::service::{Caller, ServiceError};
 use platformd_base::env;
 use platformd_core::domain::stored_image::{CONFIG_BYTES_MAX, ImageConfig};
-use platformd_core::domain::{AppId, Blob, Digest, Level, Object, Permission, StoredImageName};
+use platformd_core::domain::{AppId, Blob, Digest, Object, Permission, StoredImageName};
 use platformd_core::state::ClusterState;
 
 /// Beyond this number, uploads are forgotten, and must be repeated unless an image has them.
@@ -51,7 +51,7 @@ impl ImageStore {
         upload_bytes: u64,
     ) -> Result<(StoredImageName, PushOutcome), PushError> {
         caller.authorize(Permission::Deploy, Object::App(app))?;
-        let state = self.state_with_level()?;
+        let state = self.service.store().snapshot();
         let invalid = |what: String| ServiceError::Invalid(format!("The image cannot be stored: {what}."));
         let config = ImageConfig::parse(config_text).map_err(|what| invalid(format!("it {what}")))?;
         let name = StoredImageName::new(app, config.architecture, config.digest).map_err(invalid)?;
@@ -117,7 +117,7 @@ impl ImageStore {
     /// # Errors
     /// If too many layers are being uploaded, or no file can be created.
     pub async fn begin_upload(&self, digest: Digest) -> Result<Upload, PushError> {
-        let state = self.state_with_level()?;
+        let state = self.service.store().snapshot();
         let busy = |_| ServiceError::Unavailable(format!("{UPLOADS_MAX} other layers are being uploaded"));
         let permit = Arc::clone(&self.uploads).try_acquire_owned().map_err(busy)?;
         let mut upload = self.files.create(digest, self.room_for_uploads(&state).await).await?;
@@ -137,12 +137,6 @@ impl ImageStore {
             sent.insert((scope.clone(), digest));
         }
         Ok(())
-    }
-
-    fn state_with_level(&self) -> Result<Arc<ClusterState>, ServiceError> {
-        Some(self.service.store().snapshot())
-            .filter(|state| state.level() >= Level::V0_3)
-            .ok_or(ServiceError::NeedsLevel(Level::V0_3))
     }
 
     /// Those of `layers` that the caller need not upload if they exist. A digest alone gives a scope no access to a layer.

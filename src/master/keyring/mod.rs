@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub use self::cipher::KEY_BYTES;
 use self::cipher::{Key, random};
 pub use self::recovery_key::{RecoveryKey, RecoveryKeyError};
-use platformd_core::domain::{FileContent, Level};
+use platformd_core::domain::FileContent;
 use platformd_core::state::{ClusterState, DataKey, Sealed};
 
 /// Associated data of seals.
@@ -182,7 +182,7 @@ impl Keyring {
         let (stored, key) = match self.data_key(state) {
             Ok(opened) => opened,
             Err(KeyringError::Locked) if state.needs_data_key() => return Err(KeyringError::Locked),
-            Err(_) if keys.current.is_empty() || state.level() < Level::ACCESS => return Ok(None),
+            Err(_) if keys.current.is_empty() => return Ok(None),
             Err(_) => return Ok(Some(self.generate()?.0)),
         };
         let is_for = |seal: &FileContent, own: &Key| unseal(own, seal).is_some();

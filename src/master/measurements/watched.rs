@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::error_window::ErrorWindow;
 use platformd_core::domain::{
-    AgentId, AppId, ErrorRate, Level, Load, RolloutPhase, Scalar, SpecVersion, TaskId, VersionErrorRates,
+    AgentId, AppId, ErrorRate, Load, RolloutPhase, Scalar, SpecVersion, TaskId, VersionErrorRates,
 };
 use platformd_core::protocol::Watch;
 use platformd_core::state::{AgentRow, ClusterState};
@@ -66,9 +66,8 @@ fn judged_upgrades(state: &ClusterState) -> impl Iterator<Item = (&AppId, SpecVe
     let upgrades = state.deployments.values().filter(|row| !row.is_rollback);
     upgrades.flat_map(|row| row.plan.upgraded_apps()).filter_map(move |app| {
         let current = state.current(app).filter(|it| it.spec.upgrade.options.judges_requests())?;
-        let is_judged = phase(state, app)? != RolloutPhase::Replacing
-            && state.level() >= Level::MEASUREMENTS
-            && current.spec.has_counted_requests(state.level());
+        let is_judged =
+            phase(state, app)? != RolloutPhase::Replacing && current.spec.has_counted_requests(state.level());
         is_judged.then_some((app, current.last_config_change))
     })
 }
@@ -127,10 +126,7 @@ impl WatchedApps {
         now: Instant,
     ) {
         let mut loaded = BTreeSet::new();
-        // Earlier proxies report requests only once they have a response.
-        let counts_late = state.agents.get(agent).is_some_and(|row| row.info.level < Level::V0_3);
         for (task, rate) in tasks {
-            let rate = &if counts_late { ErrorRate { ended: rate.requests, ..*rate } } else { *rate };
             // The task may have ended with these requests, and its instance may have another one already.
             let Some(instance) = task.parts().and_then(|(id, _)| state.instances.get(&id)) else { continue };
             let app = &instance.app;
@@ -195,8 +191,7 @@ impl WatchedApps {
             .retain(|agent, (at, _)| age(at) < SILENT_PROXY_KEPT && state.agents.contains(agent));
         let silent = self.busy_proxies.values().filter(|(at, _)| age(at) >= REQUESTS_AGE_MAX);
         let incomplete: BTreeSet<&AppId> = silent.flat_map(|(_, apps)| apps).collect();
-        let cannot_report =
-            |row: &AgentRow| row.has_reachable_proxy() && row.info.level < Level::MEASUREMENTS;
+        let cannot_report = |row: &AgentRow| row.has_reachable_proxy() && !row.info.is_supported();
         let can_count = self.autoscaled.values().any(|load| load.requests_since.is_some())
             && state.has_proxies()
             && !state.agents.values().any(|row| cannot_report(row));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use platformd::controllers::LivenessLimits;
-use platformd::domain::{AgentId, ClusterId, KillSelection, Level, Strategy};
+use platformd::domain::{AgentId, ClusterId, KillSelection, Strategy};
 use platformd::endpoints::Catalog;
 use platformd::protocol::Fence;
 use platformd::scheduler::explain;
@@ -18,9 +18,9 @@ fn web(instances: u32) -> AppBuilder {
 }
 
 /// Returns how many of ten healthy instances were stopped. The agents time out one by one.
-async fn cut_all_agents_for_30_seconds(brake_time: Duration, level: Level) -> usize {
+async fn cut_all_agents_for_30_seconds(brake_time: Duration) -> usize {
     let limits = LivenessLimits { brake_time, ..LivenessLimits::default() };
-    let leader = Leader::start_with(5, ClusterState::default(), limits, level).await;
+    let leader = Leader::start_with(5, ClusterState::default(), limits).await;
     leader.deploy(&web(10)).await;
     let before = leader.tasks();
     for n in 1..=5 {
@@ -39,13 +39,8 @@ async fn cut_all_agents_for_30_seconds(brake_time: Duration, level: Level) -> us
 #[tokio::test(start_paused = true)]
 async fn cut_of_all_agents_stops_no_instance() {
     let brake_time = LivenessLimits::default().brake_time;
-    assert_eq!(cut_all_agents_for_30_seconds(brake_time, Level::LATEST).await, 0);
-    assert_eq!(
-        cut_all_agents_for_30_seconds(Duration::ZERO, Level::LATEST).await,
-        8,
-        "the brake is turned off"
-    );
-    assert_eq!(cut_all_agents_for_30_seconds(brake_time, Level::V0_2).await, 8, "a master is too old");
+    assert_eq!(cut_all_agents_for_30_seconds(brake_time).await, 0);
+    assert_eq!(cut_all_agents_for_30_seconds(Duration::ZERO).await, 8, "the brake is turned off");
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,11 +44,11 @@ impl AgentConnections for Network {
     }
 }
 
-struct Members(Level);
+struct Members;
 
 impl MemberLevels for Members {
     fn common_level(&self) -> Option<Level> {
-        Some(self.0)
+        Some(Level::LATEST)
     }
 
     fn keep_state_before(&self, _: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
@@ -65,10 +65,10 @@ struct Leader {
 impl Leader {
     /// With connected agents `a1` to `a<agents>`.
     async fn start(agents: usize) -> Self {
-        Self::start_with(agents, ClusterState::default(), LivenessLimits::default(), Level::LATEST).await
+        Self::start_with(agents, ClusterState::default(), LivenessLimits::default()).await
     }
 
-    async fn start_with(agents: usize, state: ClusterState, limits: LivenessLimits, level: Level) -> Self {
+    async fn start_with(agents: usize, state: ClusterState, limits: LivenessLimits) -> Self {
         let clock = Arc::new(ManualClock::at(state.now.as_millis() + 1_000_000));
         let store =
             Arc::new(InMemoryStore::new(Arc::clone(&clock) as Arc<dyn Clock>).with_initial_state(state));
@@ -77,7 +77,7 @@ impl Leader {
             store: Arc::clone(&store) as Arc<dyn StateStore>,
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             connections: Arc::clone(&network) as Arc<dyn AgentConnections>,
-            members: Arc::new(Members(level)),
+            members: Arc::new(Members),
             proxies: Arc::default(),
             measurements: Arc::default(),
             limits,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use platformd::api_types::brake::{AppDifference, BrakeStatus};
 use platformd::controllers::LivenessLimits;
-use platformd::domain::{AgentId, InstanceId, Level, StoredVolume, TaskId, TaskState, TaskStatus, Volume};
+use platformd::domain::{AgentId, InstanceId, StoredVolume, TaskId, TaskState, TaskStatus, Volume};
 use platformd::planner::plan_restored_volumes;
 use platformd::service::app_health;
 use platformd::state::{Command, codec};
@@ -35,7 +35,7 @@ async fn starts_and_replaces_nothing_until_released() {
     let mut cluster = restored(&[an_app("/web").instances(2).backoff(Duration::from_secs(3_000))]);
     let missing = cluster.counted_instances("/web").remove(0);
     cluster.report_state(&missing, TaskState::Lost);
-    let leader = Leader::start_with(2, cluster.state, LivenessLimits::default(), Level::LATEST).await;
+    let leader = Leader::start_with(2, cluster.state, LivenessLimits::default()).await;
     let before = leader.tasks();
     leader.deploy(&an_app("/new")).await;
     leader.cut(1);
@@ -129,7 +129,6 @@ fn plans_which_volumes_the_instances_of_a_restored_app_get() {
     for (case @ (before, desired, used, idle), expected) in cases {
         let app = |instances| an_app("/db").volume(10.0).instances(instances);
         let mut cluster = restored(&[app(before)]);
-        cluster.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
         for missing in cluster.counted_instances("/db") {
             cluster.report_state(&missing, TaskState::Killed);
         }

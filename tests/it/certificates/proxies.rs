@@ -1,10 +1,10 @@
 //! Which proxies get keys, challenges and the private ports of projects.
 
 use platformd::dispatcher::Dispatcher;
-use platformd::domain::{AgentInfo, ClusterId, Level};
+use platformd::domain::{ClusterId, Level};
 use platformd::env::ManualClock;
 use platformd::protocol::{
-    FromAgent, FromMaster, IngressReport, Register, Routes, RoutesApplied, protocol_version,
+    FromAgent, FromMaster, IngressReport, PROTOCOL_VERSION, Register, Routes, RoutesApplied,
 };
 use platformd::store::StateStore as _;
 use platformd::store::in_memory::InMemoryStore;
@@ -24,7 +24,7 @@ impl Leader {
     fn start() -> Self {
         let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
         let initialize = Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 };
-        store.record(vec![initialize, Command::RaiseLevel { level: Level::INGRESS }]);
+        store.record(vec![initialize, Command::RaiseLevel { level: Level::LATEST }]);
         let dispatcher = Dispatcher::new(store.clone(), Arc::new(Vec::new));
         dispatcher.start(CancellationToken::new());
         Self { store, dispatcher }
@@ -35,7 +35,7 @@ impl Leader {
         self.store.record(vec![Command::ChangeCertificates { changes }]).index
     }
 
-    async fn connect(&self, id: &str, level: Level, ingress: IngressReport) -> Connection {
+    async fn connect(&self, id: &str, ingress: IngressReport) -> Connection {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, dispatcher) =
             (listener.local_addr().unwrap().to_string(), Arc::clone(&self.dispatcher));
@@ -45,10 +45,10 @@ impl Leader {
         });
         let mut connection = Security::off().dial(&address, Purpose::Agent).await.unwrap();
         let register = Register {
-            protocol: protocol_version(level),
+            protocol: PROTOCOL_VERSION,
             cluster: None,
             seen: None,
-            agent: AgentInfo { level, ..an_agent(id).with_proxy().info() },
+            agent: an_agent(id).with_proxy().info(),
             identity_token: Default::default(),
             was_refused: false,
             held_ports: Default::default(),
@@ -93,22 +93,21 @@ async fn sends_keys_only_for_https_and_waits_only_for_proxies_with_http() {
     let row = OrderRow { challenge: Some(challenge()), ..OrderRow::default() };
     let index = leader.record(vec![issued("example.org", None, day(1)), order("example.org", row)]);
     let mut connections = Vec::new();
-    for (id, level, ingress, expected) in [
-        ("none", Level::INGRESS, listening(false, false), (0, None)),
-        ("old", Level::ACCESS, listening(true, true), (0, None)),
-        ("http", Level::INGRESS, listening(true, false), (0, Some(1))),
-        ("https", Level::INGRESS, listening(false, true), (1, None)),
+    for (id, ingress, expected) in [
+        ("none", listening(false, false), (0, None)),
+        ("http", listening(true, false), (0, Some(1))),
+        ("https", listening(false, true), (1, None)),
     ] {
-        let mut connection = leader.connect(id, level, ingress).await;
+        let mut connection = leader.connect(id, ingress).await;
         let sent = routes(&mut connection, index).await.ingress;
         assert_eq!((sent.certificates.len(), sent.challenges.map(|all| all.len())), expected, "{id}");
         connections.push(connection);
     }
     let behind = leader.dispatcher.proxies().agents_without_challenge(&leader.store.snapshot(), index);
-    assert_eq!(behind.iter().map(ToString::to_string).collect::<Vec<_>>(), ["http", "old"]);
+    assert_eq!(behind.iter().map(ToString::to_string).collect::<Vec<_>>(), ["http"]);
 
     let report = RoutesApplied { ingress: listening(false, true), ..Default::default() };
-    let mut late = leader.connect("late", Level::INGRESS, listening(false, false)).await;
+    let mut late = leader.connect("late", listening(false, false)).await;
     routes(&mut late, index).await;
     late.send(&FromAgent::RoutesApplied(report)).await.unwrap();
     while routes(&mut late, index).await.ingress.certificates.is_empty() {}
@@ -120,7 +119,7 @@ async fn sends_all_in_parts_then_changes_and_prefers_own_certificates() {
     let mut all: Vec<_> = (0..10_000).map(|n| issued(&format!("{n}.example.org"), None, day(1))).collect();
     all.push(issued("shop.example.com", Some(DIRECTORY), day(1)));
     leader.record(all);
-    let mut proxy = leader.connect("a", Level::INGRESS, listening(true, true)).await;
+    let mut proxy = leader.connect("a", listening(true, true)).await;
     let mut count = 0;
     let ids = loop {
         let part = routes(&mut proxy, 0).await.ingress;
@@ -146,10 +145,9 @@ async fn sends_all_in_parts_then_changes_and_prefers_own_certificates() {
 }
 
 #[tokio::test]
-async fn sends_peer_key_and_private_ports_of_projects_only_to_proxies_that_isolate_them() {
+async fn sends_peer_key_and_private_ports_of_projects() {
     use platformd::domain::{DeploymentId, Network};
     let leader = Leader::start();
-    leader.store.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
     let app =
         platformd::testkit::an_app("/shop/db").bridged("db:1", &[0, 0]).label("PLATFORMD_0_PRIVATE", "true");
     let app = app.with(|spec| {
@@ -158,36 +156,23 @@ async fn sends_peer_key_and_private_ports_of_projects_only_to_proxies_that_isola
         (mappings[0].service_port, mappings[1].service_port) = (10_000, 10_001);
     });
     let index = leader.store.record(vec![app.put(&leader.store.snapshot(), DeploymentId::new("d"))]).index;
-    for (id, level, expected) in [
-        ("old", Level::MEASUREMENTS, (vec![10_001], 0, false)),
-        ("new", Level::V0_3, (vec![10_000, 10_001], 1, true)),
-    ] {
-        let mut connection = leader.connect(id, level, IngressReport::default()).await;
-        let Routes { services, ingress, .. } = routes(&mut connection, index).await;
-        let ports: Vec<u16> = services.iter().map(|it| it.service_port).collect();
-        assert_eq!(
-            (ports, ingress.projects.apps.len(), ingress.projects.peer_keys.is_some()),
-            expected,
-            "{id}"
-        );
-    }
+    let mut connection = leader.connect("a", IngressReport::default()).await;
+    let Routes { services, ingress, .. } = routes(&mut connection, index).await;
+    let ports: Vec<u16> = services.iter().map(|it| it.service_port).collect();
+    assert_eq!((ports, ingress.projects.apps.len()), (vec![10_000, 10_001], 1));
+    assert!(ingress.projects.peer_keys.is_some());
 }
 
 #[tokio::test]
-async fn sends_protected_ports_and_redirects_only_to_proxies_that_know_them() {
+async fn sends_protected_ports_and_redirects() {
     use platformd::domain::DeploymentId;
     let leader = Leader::start();
-    leader.store.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
     let app =
         platformd::testkit::an_app("/web").service_ports(&[10_000]).label("PLATFORMD_0_HOST", "a.example");
     let app = app.label("PLATFORMD_0_BASIC_AUTH", "missing").label("PLATFORMD_0_REDIRECT_FROM", "b.example");
     let index = leader.store.record(vec![app.put(&leader.store.snapshot(), DeploymentId::new("d"))]).index;
-    for (id, level, expected) in
-        [("old", Level::MEASUREMENTS, (1, None)), ("new", Level::V0_3, (2, Some(None)))]
-    {
-        let mut connection = leader.connect(id, level, listening(true, false)).await;
-        let exposure = routes(&mut connection, index).await.services.remove(0).exposure;
-        let file = exposure.protection.map(|it| it.passwords.unwrap().file);
-        assert_eq!((exposure.hosts.len(), file), expected, "{id}");
-    }
+    let mut connection = leader.connect("a", listening(true, false)).await;
+    let exposure = routes(&mut connection, index).await.services.remove(0).exposure;
+    let file = exposure.protection.map(|it| it.passwords.unwrap().file);
+    assert_eq!((exposure.hosts.len(), file), (2, Some(None)));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use platformd::domain::{InstanceId, Preferences, Strategy, TaskState};
 use platformd::scheduler::{IneligibleAgents, explain};
 use platformd::state::DeploymentOutcome;
-use platformd::testkit::{AppBuilder, an_agent, an_app};
+use platformd::testkit::{AppBuilder, an_app};
 
 use super::*;
 
@@ -119,13 +119,4 @@ fn spreads_app_again_that_has_failed_everywhere() {
     cluster.advance_time(Duration::from_secs(600)); // Until the end of the backoff.
     run(&mut cluster, &[]);
     assert_eq!(by_agent(&cluster, "/web"), [1, 1, 1]);
-}
-
-#[test]
-fn stores_nothing_below_its_level() {
-    let mut cluster = TestCluster::default();
-    cluster.record(vec![an_agent("a1").register()]);
-    cluster.deploy(&web(1));
-    assert!(run(&mut cluster, &["a1"]) > 0);
-    assert!(cluster.state.failed_starts(&web(1).id()).is_empty());
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use platformd::domain::{FileContent, Level, RunSpec, Timestamp};
+use platformd::domain::{FileContent, RunSpec, Timestamp};
 use platformd::keyring::{Keyring, KeyringError, Plaintext, RecoveryKey};
 use platformd::state::{ClusterState, Command, DataKey, LogEntry, Sealed, SecretChange, apply, codec};
 use platformd::transport::ClusterSecret;
@@ -35,8 +35,6 @@ fn value() -> Plaintext {
 
 fn state_with_secret(keyring: &Keyring) -> ClusterState {
     let mut state = ClusterState::default();
-    assert_eq!(lead(&mut state, keyring), 0, "older masters would not understand it");
-    record(&mut state, Command::RaiseLevel { level: Level::ACCESS });
     assert_eq!(keyring.seal_secret(&state, "/db", &value()), Err(KeyringError::NotReady));
     lead(&mut state, keyring);
     let change =
@@ -89,7 +87,6 @@ fn replaces_lost_data_key_only_on_request_or_if_nothing_needs_it() {
     assert_eq!(open(&state, &new), Err(KeyringError::Damaged));
 
     let mut unused = ClusterState::default();
-    record(&mut unused, Command::RaiseLevel { level: Level::ACCESS });
     assert_eq!((lead(&mut unused, &old), lead(&mut unused, &new)), (1, 1));
     assert!(new.can_encrypt(&unused));
 }

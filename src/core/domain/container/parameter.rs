@@ -1,6 +1,6 @@
 //! The `docker run` options that an app can set with `parameters`. Masters and agents parse them with the same code.
 
-use crate::domain::{Level, Scalar};
+use crate::domain::Scalar;
 
 /// Apps cannot set labels with this prefix.
 pub const RESERVED_LABEL_PREFIX: &str = "platformd.";
@@ -17,11 +17,6 @@ pub const KEYS: &str = "add-host, blkio-weight, cap-add, cap-drop, cgroup-parent
     net-alias, network, network-alias, oom-kill-disable, oom-score-adj, pid, pids-limit, privileged, read-only, runtime, \
     security-opt, shm-size, stop-signal, sysctl, tmpfs, ulimit, user, userns, uts, volume, volume-driver, volumes-from, \
     workdir";
-
-/// The keys that agents of [`Level::INITIAL`] refuse.
-const KEYS_OF_V0_2: &str = "blkio-weight, cgroup-parent, cpu-period, cpu-quota, cpuset-cpus, cpuset-mems, device, \
-    domainname, gpus, memory, memory-reservation, memory-swappiness, mount, net-alias, network-alias, oom-kill-disable, \
-    oom-score-adj, runtime, volume-driver, volumes-from";
 
 /// Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,15 +230,6 @@ fn is_plain_tmpfs_option(option: &str) -> bool {
     let name = option.split_once('=').map_or(option, |(name, _)| name);
     ["", "size", "mode", "uid", "gid", "rw", "ro", "exec", "noexec", "nosuid", "nodev", "noatime"]
         .contains(&name)
-}
-
-/// The level that an agent needs for the key.
-pub fn level(key: &str) -> Level {
-    match key {
-        "interactive" => Level::V0_3,
-        _ if KEYS_OF_V0_2.split(", ").any(|new| new == key) => Level::V0_2,
-        _ => Level::INITIAL,
-    }
 }
 
 fn pair(text: &str) -> Option<(String, String)> {

@@ -11,7 +11,7 @@ use super::RunSpec;
 /// Says that a Compose file has set the number of instances, so that the number goes when its key does.
 pub const REPLICAS_LABEL: &str = "compose.replicas";
 
-/// A change replaces no instance. Needs [`crate::domain::Level::V0_4`] of the masters.
+/// A change replaces no instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lifecycle {

@@ -1,6 +1,6 @@
 //! Says which data an app waits for or has lost, and how to get it back.
 
-use crate::domain::{AppId, Backup, InstanceId, Level, Timestamp};
+use crate::domain::{AppId, Backup, InstanceId, Timestamp};
 use crate::state::{Absence, ClusterState, LostVolume, PersistentVolume};
 
 /// Maximum number of volumes of one app that get a note.
@@ -29,11 +29,6 @@ pub fn recovery_advice(
     }
     if state.recoveries.running.get(owner).is_some_and(|row| !state.is_stranded(row)) {
         return Some(format!("'platformd volumes recover {owner}' follows the recovery that is running"));
-    }
-    if state.level() < Level::V0_4 {
-        return Some(format!(
-            "'platformd volumes backups {owner}' lists what 'platformd volumes restore' can restore"
-        ));
     }
     let name = if state.volumes_to_recover(owner).len() > 1 { volume.short() } else { owner.as_str() };
     Some(match state.newest_backup(volume) {

@@ -253,7 +253,7 @@ impl UnmetRequirement {
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
             Self::NoProjectNetwork(_) => return "cannot provide the network of a project".to_owned(),
             Self::Architecture { .. } => "another architecture than the image",
-            Self::TooOld { .. } => return format!("{is} too old for this definition"),
+            Self::TooOld { .. } => return format!("{is} too old"),
             Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
             Self::Constraint { has_own_instance: true, .. } => {
                 let run = if agents == 1 { "runs" } else { "run" };
@@ -304,7 +304,7 @@ impl UnmetRequirement {
                 why.clone()
             }
             Self::Architecture { image, agent } => format!("{agent}; the image is for {image}"),
-            Self::TooOld { version } => format!("version {version}; upgrade the masters, then the agents"),
+            Self::TooOld { version } => format!("version {version}; upgrade the agent"),
             Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),
             Self::Constraint { violation, .. } => violation.clone(),
             Self::Reserved { accepted } => format!("the app accepts only {accepted}"),

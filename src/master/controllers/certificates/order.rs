@@ -12,7 +12,7 @@ use crate::controllers::{ControllerError, LeaderStore};
 use crate::dispatcher::Proxies;
 use crate::keyring::{Keyring, KeyringError, Plaintext};
 use platformd_base::transport::{AcmeClient, AcmeError, AcmeErrorKind, PemCertificate};
-use platformd_core::domain::{Level, Timestamp};
+use platformd_core::domain::Timestamp;
 use platformd_core::planner::certificates::backoff;
 use platformd_core::state::certificates::{
     AcmeAccount, CertificateChange, Certificates, Challenge, IssuedCertificate, Issuing, OrderRow,
@@ -149,17 +149,12 @@ impl Orderer {
         self.record_progress(host, row).await?;
         let order = order.validate().await?;
         let (view, _) = self.store.snapshot();
-        if view.level() >= Level::V0_3 {
-            let key = self.keyring.seal(
-                &view,
-                Certificates::KEY_NAME,
-                &Plaintext::new(order.key.clone().into_bytes()),
-            );
-            let (url, key) = (order.url().to_owned(), key.map_err(AcmeError::new)?);
-            row.issuing = Some(Issuing { url, key, attempt: row.attempts });
-            self.record_progress(host, row).await?;
-        }
+        let key =
+            self.keyring.seal(&view, Certificates::KEY_NAME, &Plaintext::new(order.key.clone().into_bytes()));
+        let (url, key) = (order.url().to_owned(), key.map_err(AcmeError::new)?);
+        row.issuing = Some(Issuing { url, key, attempt: row.attempts });
         drop(view);
+        self.record_progress(host, row).await?;
         let completed = order.complete().await;
         row.issuing.take_if(|_| completed.as_ref().is_err_and(|error| !error.kind.is_passing()));
         completed

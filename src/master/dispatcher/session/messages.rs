@@ -3,11 +3,11 @@
 use super::Session;
 use super::event::ClosedBy;
 use crate::dispatcher::assignments::waiting_instances;
+use crate::dispatcher::images;
 use crate::dispatcher::reports::PendingReport;
 use crate::dispatcher::routes::SentRoutes;
-use crate::dispatcher::{images, volumes};
 use platformd_base::env::{Clock as _, SystemClock};
-use platformd_core::domain::{Level, MachineReport, Timestamp, agent_limits};
+use platformd_core::domain::{MachineReport, Timestamp, agent_limits};
 use platformd_core::protocol::{FromAgent, FromMaster, ImageReport};
 
 /// The text comes from a registry, and enters the log.
@@ -75,14 +75,7 @@ impl Session {
                 let assignments = self.unneeded_tasks(&view).stop_orphaned(&tasks);
                 self.assign(&view, assignments, false).await
             }
-            FromAgent::UnusedVolumes { .. } if self.is_suspended => Ok(()),
-            FromAgent::UnusedVolumes { instances } => {
-                let view = self.store.snapshot();
-                let (instances, kept) = volumes::split_unused(&self.agent, instances, &view);
-                self.pending.push_back(PendingReport::Volumes(kept));
-                let fence = self.fence(&view)?;
-                self.send(&FromMaster::RemoveVolumes { fence, instances }).await
-            }
+            FromAgent::UnusedVolumes { .. } => Ok(()),
             FromAgent::Volumes { volumes } => {
                 self.volumes.set_report(volumes);
                 self.reconcile_volumes(&self.store.snapshot()).await
@@ -109,12 +102,12 @@ impl Session {
                 self.send(&FromMaster::RemoveImages { fence, images }).await
             }
             FromAgent::RoutesApplied(report) => {
-                let (level, is_first) = (self.level.min(self.agent_level), self.sent_routes.is_none());
+                let is_first = self.sent_routes.is_none();
                 let sent = self.sent_routes.get_or_insert_with(|| {
                     let published = self.published_routes.clone();
-                    SentRoutes::new(published, report.fence.is_some(), level, self.keyring.clone())
+                    SentRoutes::new(published, report.fence.is_some(), self.keyring.clone())
                 });
-                let needs_more = sent.certificates.on_report(&report.ingress, level);
+                let needs_more = sent.certificates.on_report(&report.ingress);
                 self.proxies.record(&self.agent, report, &self.store.snapshot());
                 if is_first || needs_more { self.send_routes().await } else { Ok(()) }
             }
@@ -122,13 +115,7 @@ impl Session {
     }
 
     async fn on_machine_report(&mut self, report: MachineReport) -> Result<(), ClosedBy> {
-        let level = if report.image_volumes.is_empty() && report.ports.is_empty() && !report.is_low_on_memory
-        {
-            Level::V0_3
-        } else {
-            Level::V0_4
-        };
-        if self.level < level || !report.is_within_limits() {
+        if !report.is_within_limits() {
             return Ok(());
         }
         let view = self.store.snapshot();

@@ -195,6 +195,12 @@ fn add_agents(
         let absence = is_missing.then(|| format!("is {connection}"));
         let mut messages: Vec<String> =
             absence.into_iter().chain(row.conditions.messages().cloned()).collect();
+        messages.extend((is_ready && !row.info.is_supported()).then(|| {
+            format!(
+                "runs {}, which is too old; it keeps its tasks, but gets no new ones and no routes until you upgrade it",
+                row.info.version
+            )
+        }));
         messages.extend(notices::volume_notes(state, &row.info.id, row.conditions.disk_pressure.is_some()));
         if messages.is_empty() {
             continue;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::{KnownMaster, LeaderFacts};
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::{AgentStatus, Level, MasterReport, Setting};
+use platformd_core::domain::{AgentStatus, MasterReport, Setting};
 use platformd_core::scheduler::agent_status;
 use platformd_core::state::{AgentRow, ClusterState};
 
@@ -47,24 +47,13 @@ fn agent_failures(state: &ClusterState, row: &AgentRow) -> Vec<String> {
     let info = &row.info;
     let is_local =
         info.hostname == "localhost" || info.hostname.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-    if info.level < Level::V0_3 {
-        let of_agents = [Setting::LogSink, Setting::TrustedNetworks, Setting::TrustedProxies].into_iter();
-        let ignored = of_agents.filter(|setting| state.setting(*setting).is_some()).map(Setting::name);
-        let ignored: Vec<&str> =
-            ignored.chain(state.registry_logins().next().map(|_| "registry logins")).collect();
-        let message = format!("is of an earlier release, and ignores {}; upgrade it", ignored.join(" and "));
-        return if ignored.is_empty() { Vec::new() } else { vec![message] };
-    }
     let reported =
         row.machine.iter().flat_map(|it| &it.problems).map(|(setting, reason)| failure(setting, reason));
     let no_proxy = (state.guards_ports() && !info.has_proxy && !is_local).then(|| {
         let reason = "the ports of its tasks are open to all; remove proxy = \"off\" from its settings";
         failure(Setting::TrustedNetworks.name(), reason)
     });
-    let too_old =
-        (info.level < Level::V0_4 && info.has_proxy && state.setting(Setting::TrustedProxies).is_some())
-            .then(|| "is of an earlier release, and ignores trusted-proxies; upgrade it".to_owned());
-    reported.chain(no_proxy).chain(too_old).collect()
+    reported.chain(no_proxy).collect()
 }
 
 fn master_problems(state: &ClusterState, masters: &[KnownMaster]) -> Vec<Problem> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::{AgentInfo, AppId, Level};
+use platformd_core::domain::{AgentInfo, AppId};
 use platformd_core::state::ClusterState;
 
 const PROBLEMS_MAX: usize = 20;
@@ -22,20 +22,14 @@ fn problem(state: &ClusterState, app: &AppId) -> Option<Problem> {
     let served = Some(agents(state, app).map(host).collect::<BTreeSet<_>>()).filter(|it| !it.is_empty())?;
     let is_client = |other: &&AppId| *other != app && other.parent() == app.parent() && spec(other).is_some();
     let clients = state.apps_in_group(app.parent()).filter(is_client);
-    clients.flat_map(|client| agents(state, client).map(move |it| (client, it))).find_map(
-        |(client, agent)| {
-            let reason = if !served.contains(&host(agent)) {
-                "only TCP passes between hosts; keep both on one host with a constraint"
-            } else if agent.level < Level::V0_4 {
-                "that agent is of an earlier release; upgrade it"
-            } else {
-                return None;
-            };
-            let message =
-                format!("{client} on {} cannot reach its UDP port {port} by name: {reason}", agent.hostname);
-            Some(Problem::new(ProblemCode::UdpPortUnreachable, Subject::App(app.to_string()), message))
-        },
-    )
+    let mut tasks = clients.flat_map(|client| agents(state, client).map(move |it| (client, it)));
+    let (client, agent) = tasks.find(|(_, agent)| !served.contains(&host(agent)))?;
+    let message = format!(
+        "{client} on {} cannot reach its UDP port {port} by name: only TCP passes between hosts; keep both on one host \
+         with a constraint",
+        agent.hostname
+    );
+    Some(Problem::new(ProblemCode::UdpPortUnreachable, Subject::App(app.to_string()), message))
 }
 
 fn agents<'a>(state: &'a ClusterState, app: &'a AppId) -> impl Iterator<Item = &'a AgentInfo> {
