@@ -16,7 +16,6 @@ mod consul;
 mod context;
 mod credentials;
 mod datacenters;
-mod deprecated;
 mod error;
 mod extract;
 mod http;

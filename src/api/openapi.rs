@@ -143,8 +143,7 @@ fn operation_json(route: &Route) -> Value {
         ("responses".to_owned(), Value::Object(responses)),
     ]);
     if !route.body.is_empty() {
-        let is_required = !route.body.starts_with("Deprecated");
-        let body = json!({ "required": is_required, "content": content(route.body) });
+        let body = json!({ "required": true, "content": content(route.body) });
         fields.insert("requestBody".to_owned(), body);
     }
     Value::Object(fields)

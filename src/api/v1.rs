@@ -55,7 +55,6 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::context::{Context, ReplaceError, ReplaceOutcome};
-use crate::deprecated;
 use crate::error::{ApiError, invalid};
 use crate::extract::decoding::decode_bytes;
 use crate::extract::{JsonBytes, Query};
@@ -96,9 +95,7 @@ pub(super) async fn index(State(context): State<Context>, query: Query) -> Resul
 pub(super) async fn offers(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let offers = scheduler::make_offers(&view, &context.ineligible_agents(&view));
-    let mut body = wire::offer::offers_json(view.index, &offers);
-    deprecated::extend_offers(&mut body);
-    Ok(Json(body).into_response())
+    Ok(Json(wire::offer::offers_json(view.index, &offers)).into_response())
 }
 
 /// `GET /v1/agents`: every agent that ever registered.
@@ -121,10 +118,7 @@ async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Ve
             let blocked = blocked.map(BlockedRelocation::message).collect();
             let drain = drains.get(id).map(|drain| wire::drain::drain(drain, drain_status(&view, id)));
             let tasks = view.live_instances_on(id).count();
-            let mut agent =
-                json!(agent(row, agent_status(row, &ineligible_agents).as_str(), tasks, drain, blocked));
-            deprecated::extend_agent(&mut agent);
-            agent
+            json!(agent(row, agent_status(row, &ineligible_agents).as_str(), tasks, drain, blocked))
         };
         match &only {
             Some(agent) => view.agents.get(agent).map(|row| to_json(row)).into_iter().collect(),
@@ -199,10 +193,8 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
     });
     let level = context.store().snapshot().level();
     let waiting_for = context.members.awaited();
-    let mut body =
-        json!(MemberList { term: leadership.term, level, members: members.collect(), waiting_for });
-    deprecated::extend_members(&mut body);
-    Ok(Json(body).into_response())
+    Ok(Json(MemberList { term: leadership.term, level, members: members.collect(), waiting_for })
+        .into_response())
 }
 
 const REPLACE_USAGE: &str = "send {\"old\": id, \"new\": id} with ids from 'platformd members list'";

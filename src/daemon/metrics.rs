@@ -5,6 +5,5 @@ pub(super) mod certificates;
 pub(super) mod cluster;
 pub(super) mod datacenters;
 pub(super) mod machine;
-pub(super) mod resilience;
 pub(super) mod usage;
 pub(super) mod volume_backups;

@@ -151,15 +151,6 @@ const GROUPS: &[(&str, &[Page])] = &[
 /// The list of all pages. The navigation takes its place, so links to it lead to the first page.
 const INDEX: &str = "docs/README.md";
 
-/// Addresses of earlier releases, and the page that each of them shows now.
-const MOVED: &[(&str, &str)] = &[
-    ("daily-work-details", "daily-work"),
-    ("gaps", "limitations"),
-    ("http-status", "http-api"),
-    ("operations", "maintenance"),
-    ("scheduler", "placement"),
-];
-
 macro_rules! files {
     ($($path:literal)*) => { &[$(($path, include_bytes!(concat!("../../", $path)))),*] };
 }
@@ -231,7 +222,6 @@ pub(super) fn file(path: &str) -> Option<WebFile> {
 }
 
 fn page(name: &str) -> Option<WebFile> {
-    let name = MOVED.iter().find(|(earlier, _)| *earlier == name).map_or(name, |(_, current)| *current);
     let page = pages().find(|page| page.name == name)?;
     let document = Document::parse(page);
     Some(html(layout(page.title(), "", Some((page, &document)), &document.html)))

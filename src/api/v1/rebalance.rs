@@ -4,13 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
 
 use crate::access::Admitted;
 use crate::context::Context;
-use crate::deprecated::{self, MoveLimitsBody};
-use crate::error::ApiError;
-use crate::extract::decoding::decode_bytes;
+use crate::error::{ApiError, invalid};
 use crate::extract::{JsonBytes, Query};
 use crate::wire::what_if::agent_name;
 use platformd_core::api_types::what_if::{CancelledMoves, Move, MovePlan};
@@ -19,11 +16,11 @@ use platformd_master::service::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT}
 
 /// `GET`: plans moves.
 pub(crate) async fn plan(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    let limits = limits(&query, &MoveLimitsBody::default())?;
+    let limits = limits(&query)?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let plan = context.service.plan_rebalance(view, limits, ineligible_agents).await?;
-    Ok(plan_response(&context, &plan))
+    Ok(plan_response(&plan))
 }
 
 /// `POST`: plans moves and starts them.
@@ -33,10 +30,14 @@ pub(crate) async fn apply(
     query: Query,
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
-    let limits = limits(&query, &decode_bytes(&body, MoveLimitsBody::decode).await?)?;
+    // Ignoring limits in a body would move more instances than the caller allows.
+    if !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+        return Err(invalid("this request takes no body; pass maxMoves and maxMovesPerApp in the query"));
+    }
+    let limits = limits(&query)?;
     let ineligible_agents = context.ineligible_agents(&context.store().snapshot());
     let plan = context.service.rebalance(&caller, limits, ineligible_agents).await?;
-    Ok(plan_response(&context, &plan))
+    Ok(plan_response(&plan))
 }
 
 /// `DELETE`: cancels moves that are not finished.
@@ -45,13 +46,10 @@ pub(crate) async fn cancel(
     Admitted(caller): Admitted,
 ) -> Result<Response, ApiError> {
     let cancelled = context.service.cancel_rebalance(&caller).await?;
-    let mut body = json!(CancelledMoves { cancelled });
-    deprecated::extend_cancelled(&mut body);
-    Ok(Json(body).into_response())
+    Ok(Json(CancelledMoves { cancelled }).into_response())
 }
 
-/// The query takes precedence over the body.
-fn limits(query: &Query, body: &MoveLimitsBody) -> Result<MoveLimits, ApiError> {
+fn limits(query: &Query) -> Result<MoveLimits, ApiError> {
     let limit = |name: &str, default: u32| {
         let text = query.get(name).map_or_else(|| default.to_string(), str::to_owned);
         let limit = text.parse().ok().filter(|limit| (1..=MOVES_MAX).contains(limit));
@@ -61,18 +59,16 @@ fn limits(query: &Query, body: &MoveLimitsBody) -> Result<MoveLimits, ApiError> 
         })
     };
     Ok(MoveLimits {
-        total: limit("maxMoves", body.max_moves.unwrap_or(MOVES_DEFAULT))?,
-        per_app: limit("maxMovesPerApp", body.max_moves_per_app.unwrap_or(MOVES_PER_APP_DEFAULT))?,
+        total: limit("maxMoves", MOVES_DEFAULT)?,
+        per_app: limit("maxMovesPerApp", MOVES_PER_APP_DEFAULT)?,
     })
 }
 
-fn plan_response(context: &Context, plan: &RebalancePlan) -> Response {
+fn plan_response(plan: &RebalancePlan) -> Response {
     let list = |all: &[Relocation]| all.iter().map(planned_move).collect();
     let (moves, ongoing, blocked) = (list(&plan.moves), list(&plan.ongoing), list(&plan.blocked));
-    let mut body =
-        json!(MovePlan { index: plan.index, is_complete: plan.is_complete, moves, ongoing, blocked });
-    deprecated::extend_move_plan(&mut body, plan, &context.store().snapshot());
-    Json(body).into_response()
+    Json(MovePlan { index: plan.index, is_complete: plan.is_complete, moves, ongoing, blocked })
+        .into_response()
 }
 
 fn planned_move(relocation: &Relocation) -> Move {

@@ -6,10 +6,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
-use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::deprecated;
 use crate::error::ApiError;
 use crate::extract::Query;
 use platformd_core::domain::AppId;
@@ -18,16 +16,14 @@ use platformd_core::what_if::CriticalAgent;
 pub(crate) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
-    let started = Instant::now();
     let report = context.service.resilience(view, ineligible_agents).await?;
-    let mut body = json!({
+    let body = json!({
         "index": report.index,
         "agents": report.agents,
         "checked": report.checked,
         "pending": pending_json(&report.pending),
         "critical": report.critical.iter().map(critical_json).collect::<Vec<_>>(),
     });
-    deprecated::extend_resilience(&mut body, &report, context.now(), started.elapsed());
     Ok(Json(body).into_response())
 }
 

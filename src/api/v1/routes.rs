@@ -352,7 +352,6 @@ pub(crate) fn all() -> Vec<Route> {
             .ok("MovePlan"),
         route("POST /v1/rebalance", Admin, rebalance::apply, "Start moves")
             .query("maxMoves maxMovesPerApp")
-            .body("DeprecatedMoveLimits")
             .ok("MovePlan"),
         route("DELETE /v1/rebalance", Admin, rebalance::cancel, "Cancel moves").ok("Cancelled"),
         route("GET /v1/receivers", Admin, super::receivers::list, "List the receivers of notifications")

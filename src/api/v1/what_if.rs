@@ -11,7 +11,6 @@ use serde_json::Value;
 use super::definitions::{not_valid, refused};
 use super::invalid;
 use crate::context::Context;
-use crate::deprecated;
 use crate::error::ApiError;
 use crate::extract::decoding::in_background;
 use crate::extract::{JsonBytes, Query};
@@ -36,22 +35,20 @@ pub(crate) async fn simulate(
     let (state, force) = (Arc::clone(&view), query.flag("force", false));
     let (scenario, warnings) = in_background(&bytes, move |bytes| decode(bytes, &state, force)).await?;
     let ineligible_agents = context.ineligible_agents(&view);
-    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await;
+    let outcome = context.service.what_if(view, scenario, ineligible_agents).await;
     let outcome = outcome.map_err(|error| refused(error, &warnings))?;
-    let respond = move || {
-        let mut body = serde_json::json!(what_if::outcome(&outcome, warnings));
-        deprecated::extend_outcome(&mut body, &outcome, &view);
-        Json(body).into_response()
-    };
-    Ok(blocking(respond).await)
+    Ok(blocking(move || Json(what_if::outcome(&outcome, warnings)).into_response()).await)
 }
 
 fn decode(bytes: &[u8], state: &ClusterState, force: bool) -> Result<(WhatIf, Vec<Warning>), ApiError> {
     let mut body = parse_body(bytes)?;
+    // `null` means the same as a missing field.
+    if let Some(fields) = body.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
     for (name, list) in body.as_object().into_iter().flatten() {
         check_listed(list, &format!("/{name}")).map_err(AppError::from)?;
     }
-    let mut add = deprecated::take_added_agents(&mut body)?;
     let request: WhatIfRequest = serde_json::from_value(body).map_err(invalid)?;
     let mut edits: Vec<(AppId, Edit)> = Vec::new();
     for (app, instances) in request.scale {
@@ -67,9 +64,8 @@ fn decode(bytes: &[u8], state: &ClusterState, force: bool) -> Result<(WhatIf, Ve
     if let Some((app, _)) = edits.iter().find(|(app, _)| !seen.insert(app)) {
         return Err(invalid(format!("app '{app}' changes more than once")));
     }
-    for added in request.add {
-        add.push(added.into_agents().map_err(invalid)?);
-    }
+    let add = request.add.into_iter().map(|added| added.into_agents().map_err(invalid));
+    let add = add.collect::<Result<_, _>>()?;
     definitions.apps = edits;
     Ok((WhatIf { lose: request.lose, drain: request.drain, add, definitions, force }, warnings))
 }

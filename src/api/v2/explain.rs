@@ -11,7 +11,6 @@ use self::notes::{certificate_notes, host_notes, proxy_notes};
 use super::app_path::{AppPath, PathId};
 use super::apps;
 use crate::context::Context;
-use crate::deprecated;
 use crate::error::ApiError;
 use crate::extract::Query;
 use platformd_base::env::blocking;
@@ -60,12 +59,11 @@ pub(super) async fn show(
                 format!("instances keep an earlier value of secret {name} since a rollback; correct the secret, or try its current value again with 'platformd restart {app}'")
             }));
         }
-        let mut body = serde_json::json!(Explanation {
+        let body = Explanation {
             has_pending_keys: keys.is_pending,
             last_failure: FailedTask::latest(&view, &app),
             ..Explanation::of(&explanation)
-        });
-        deprecated::extend_explanation(&mut body, &explanation, &view);
+        };
         Some(Json(body).into_response())
     };
     blocking(work).await.ok_or_else(missing)

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::deprecated::json_keys;
-
 type Label = Option<(&'static str, &'static str)>;
 
 /// Marathon's name, the metric whose series are summed up, and the label that selects the series.
@@ -51,8 +49,7 @@ pub(super) fn render(openmetrics: &str, uptime: Duration) -> String {
     }
     for sample in &series {
         if has_kind(sample.name, "gauge") {
-            let value = json!({ "value": number(sample.value) });
-            gauges.extend(json_keys(sample.key).into_iter().map(|key| (key, value.clone())));
+            gauges.insert(sample.key.into(), json!({ "value": number(sample.value) }));
         } else if sample.name.strip_suffix("_total").is_some_and(|base_name| has_kind(base_name, "counter")) {
             counters.insert(sample.key.into(), json!({ "count": number(sample.value) }));
         }

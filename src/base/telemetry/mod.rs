@@ -1,7 +1,6 @@
 //! Metrics ([`Registry`], with the table of all metrics in [`metrics`]), logging ([`start_tracing`]) and error
 //! formatting ([`error_chain()`]).
 
-pub mod deprecated;
 mod encode;
 mod error_chain;
 mod handles;

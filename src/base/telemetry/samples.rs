@@ -8,7 +8,6 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-use super::deprecated;
 use super::metrics::{Kind, Metric, TABLE};
 use super::registry::{Source, unit};
 
@@ -107,8 +106,7 @@ impl Collector for SourceCollector {
                 source(&mut samples);
             }
         }
-        deprecated::derive(&mut samples);
-        for metric in TABLE.iter().chain(deprecated::TABLE) {
+        for metric in TABLE {
             encode_metric(&mut encoder, metric, &samples)?;
         }
         Ok(())
@@ -133,9 +131,8 @@ fn encode_metric(
     let mut metric_encoder =
         encoder.encode_descriptor(metric.base_name(), metric.meaning, unit.as_ref(), kind)?;
     for (labels, value) in series {
-        let mut named: Vec<(&str, &str)> =
+        let named: Vec<(&str, &str)> =
             metric.labels.iter().copied().zip(labels.iter().map(String::as_str)).collect();
-        named.extend(deprecated::label(metric, labels));
         if named.is_empty() {
             encode_value(&mut metric_encoder, kind, value)?;
         } else {

@@ -182,17 +182,6 @@ async fn accepts_example_apps_of_guides() {
 }
 
 #[tokio::test]
-async fn serves_documentation_at_addresses_of_earlier_releases() {
-    let api = TestApi::default();
-    let names = "getting-started cli web-ui upgrades traffic discovery jobs kv scheduler marathon http-status \
-        configuration operations metrics gaps changes architecture agent state-machine reliability performance \
-        glossary contributing operations.md";
-    for name in names.split(' ') {
-        api.get(&format!("/ui/docs/{name}")).await.expect_status(200);
-    }
-}
-
-#[tokio::test]
 async fn rejects_changes_from_pages_of_other_sites() {
     let api = TestApi::default();
     api.app("/web", 1).await;

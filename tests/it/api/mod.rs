@@ -14,7 +14,6 @@ mod clocks;
 mod common;
 mod conformance;
 mod deployments;
-mod deprecated;
 mod discovery;
 mod drain;
 mod endpoints;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::test_api::{TestApi, master};
 
 /// Two agents with 4 CPUs each, and two instances of `/web` on the first.
-pub(super) async fn api() -> TestApi {
+async fn api() -> TestApi {
     let api = TestApi::default();
     api.app("/web", 2).await;
     api.run("/web", "a1");
@@ -16,7 +16,7 @@ pub(super) async fn api() -> TestApi {
     api
 }
 
-pub(super) async fn what_if(api: &TestApi, request: Value) -> Value {
+async fn what_if(api: &TestApi, request: Value) -> Value {
     let before = api.state();
     let answer = api.post("/v1/what-if", request).await.expect_status(200).json();
     assert_eq!(*before, *api.state(), "nothing is recorded");
@@ -139,12 +139,8 @@ async fn any_master_answers_stale_requests() {
     api.get("/v1/resilience?stale=true").await.expect_status(200);
 }
 
-/// The report without deprecated fields.
 async fn resilience(api: &TestApi) -> Value {
-    let mut report = api.get("/v1/resilience").await.expect_status(200).json();
-    let schema = &super::openapi::DOCUMENT["components"]["schemas"]["Resilience"]["properties"];
-    report.as_object_mut().unwrap().retain(|name, _| schema[name]["deprecated"] != true);
-    report
+    api.get("/v1/resilience").await.expect_status(200).json()
 }
 
 #[tokio::test]
@@ -166,7 +162,7 @@ async fn resilience_lists_critical_agents() {
 }
 
 /// Four instances with one CPU each on `a1`, and an empty `a2`.
-pub(super) async fn unbalanced() -> TestApi {
+async fn unbalanced() -> TestApi {
     let api = TestApi::default();
     let body = json!({"id": "/web", "cmd": "sleep 100", "instances": 4, "cpus": 1, "mem": 64});
     api.post("/v2/apps", body).await.expect_status(201);
@@ -215,6 +211,8 @@ async fn get_previews_rebalance_and_post_applies_it() {
 #[tokio::test]
 async fn rebalance_rejects_invalid_limits() {
     let api = TestApi::default();
+    let refused = api.post("/v1/rebalance", json!({"maxMoves": 1})).await.expect_status(422);
+    assert!(refused.text.contains("in the query"), "{}", refused.text);
     for query in ["maxMoves=0", "maxMovesPerApp=100000", "maxMoves=x", "moves=1"] {
         let path = format!("/v1/rebalance?{query}");
         api.get(&path).await.expect_status(400);

@@ -7,7 +7,7 @@ use super::sources::{Source, names_after, sources};
 const API_LAYERS: &[&[&str]] = &[
     &["http", "wire"],
     &["error"],
-    &["caches", "credentials", "deprecated", "extract"],
+    &["caches", "credentials", "extract"],
     &["context"],
     &["route"],
     &["leader_proxy"],

@@ -16,7 +16,7 @@ function typeOf(schema) {
     const name = schema.$ref.slice(OBJECTS.length);
     return html`<a href="${linkTo('api', name)}">${name}</a>`;
   }
-  if (schema.anyOf) return alternatives(schema.anyOf.filter((it) => !it.deprecated).map(typeOf));
+  if (schema.anyOf) return alternatives(schema.anyOf.map(typeOf));
   if (schema.enum || schema.const) return alternatives(schema.enum ?? [schema.const]);
   if (schema.items) return html`list of ${typeOf(schema.items)}`;
   if (schema.additionalProperties) return html`map to ${typeOf(schema.additionalProperties)}`;
@@ -57,7 +57,7 @@ export const referenceView = {
     if (!data.api) return html`<h1>API</h1><p class="loading">Loading…</p>`;
     const object = data.api.components.schemas[route.rest];
     if (object) {
-      const fields = Object.entries(object.properties ?? {}).filter(([, schema]) => !schema.deprecated)
+      const fields = Object.entries(object.properties ?? {})
         .map(([name, schema]) => ({ name, schema, description: schema.description }));
       return html`<p class="crumbs"><a href="${linkTo('api')}">API</a></p><header class="page"><h1>${route.rest}</h1></header>
         <p class="lede">${object.description}</p>${fields.length ? fieldTable(fields) : html`<p>${typeOf(object)}</p>`}`;
