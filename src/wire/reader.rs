@@ -4,7 +4,7 @@
 //! returns `None`, as for a missing or `null` field. Error codes are those of the Play framework.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
@@ -29,8 +29,6 @@ const SYNONYMS: [(&str, &str); 5] = [
 ];
 /// Longest path in a warning.
 const WARNING_PATH_CHARS_MAX: usize = 120;
-/// Longest reason in a warning. It may quote the input.
-const WARNING_REASON_CHARS_MAX: usize = 120;
 
 /// Readable messages for the error codes of this module.
 const ERROR_MESSAGES: [(&str, &str); 11] = [
@@ -59,8 +57,6 @@ struct Lists {
     json: Vec<Violation>,
     semantic: Vec<Violation>,
     warnings: Vec<Warning>,
-    /// Paths of the fields that [`Fields::ignore_if_invalid`] has ignored.
-    ignored: BTreeSet<String>,
     #[cfg(test)]
     known_paths: Vec<String>,
 }
@@ -128,37 +124,6 @@ impl Problems {
             let path: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
             warnings.push(Warning { message: format!("{what} '{path}'"), path });
         }
-    }
-
-    /// Replaces the exceeded limits, the wrong types and the violated rules, and returns the previous ones.
-    fn replace_errors(&self, [limits, json, semantic]: [Vec<Violation>; 3]) -> [Vec<Violation>; 3] {
-        let lists = &mut *self.0.borrow_mut();
-        [
-            std::mem::replace(&mut lists.limits, limits),
-            std::mem::replace(&mut lists.json, json),
-            std::mem::replace(&mut lists.semantic, semantic),
-        ]
-    }
-
-    /// Warns about a field that is ignored because of `error`.
-    fn warn_invalid(&self, path: String, error: &Violation) {
-        let lists = &mut *self.0.borrow_mut();
-        if lists.warnings.len() < WARNINGS_MAX {
-            let shown: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
-            let reason = match error.path.strip_prefix(&format!("{path}/")) {
-                Some(part) => format!("{part}: {}", readable_message(error)),
-                None => readable_message(error).to_owned(),
-            };
-            let reason: String = reason.chars().take(WARNING_REASON_CHARS_MAX).collect();
-            let message = format!("invalid field '{shown}' is ignored: {reason}");
-            lists.warnings.push(Warning { path: shown, message });
-        }
-        lists.ignored.insert(path);
-    }
-
-    /// Whether the field at `path` was ignored because its value is invalid.
-    pub(super) fn is_ignored(&self, path: &str) -> bool {
-        self.0.borrow().ignored.contains(path)
     }
 
     /// Adds the problems of a part of the document that was decoded separately, and returns its `value` unless it has
@@ -291,24 +256,6 @@ impl<'v, 'p> Fields<'v, 'p> {
     /// Ignores fields without a warning.
     pub(super) fn skip(&mut self, names: &[&'static str]) {
         self.known.extend_from_slice(names);
-    }
-
-    /// Reads the field `name` with `read`. If that reports an error, the field is ignored with a warning instead.
-    ///
-    /// Use this for every field that is added to an object which ignores unknown fields. Earlier releases have accepted
-    /// any value under that name, so a definition that has one must keep working.
-    pub(super) fn ignore_if_invalid<T>(
-        &mut self,
-        name: &'static str,
-        read: impl FnOnce(&mut Self, &'static str) -> Option<T>,
-    ) -> Option<T> {
-        let other_errors = self.problems.replace_errors(Default::default());
-        let value = read(self, name);
-        let errors = self.problems.replace_errors(other_errors);
-        // Of the two errors for a wrong choice, the last one lists the choices.
-        let Some(error) = errors.iter().flatten().next_back() else { return value };
-        self.problems.warn_invalid(self.path_of(name), error);
-        None
     }
 
     /// Reports a missing field.

@@ -110,8 +110,7 @@ pub(in super::super) fn read_app(
     warn_about_ignored_user(&fields, &spec);
     spec.networks = settings.networks;
     volumes::apply_writer_defaults(&mut fields, &mut spec);
-    spec.completion =
-        fields.ignore_if_invalid("completion", |fields, name| fields.choice(name, &COMPLETIONS));
+    spec.completion = fields.choice("completion", &COMPLETIONS);
     spec.backup = volumes::read_backup(&mut fields);
     spec.port_definitions = settings.port_definitions;
     spec.require_ports = settings.require_ports;
@@ -321,8 +320,7 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         let share = inner.integer("share", 1, 99);
         let share = inner.required("share", share);
         let duration = seconds(&mut inner, "seconds");
-        let min_requests =
-            inner.ignore_if_invalid("minRequests", |inner, name| inner.integer(name, 1, INT_MAX));
+        let min_requests = inner.integer("minRequests", 1, INT_MAX);
         inner.finish();
         Some(Canary { share: share?, duration, min_requests })
     });
@@ -335,12 +333,11 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         drain: seconds(fields, "drainSeconds"),
         min_ready: seconds(fields, "minReadySeconds"),
         on_key_change: read_on_key_change(fields),
-        keep_image: fields.ignore_if_invalid("keepImage", Fields::flag),
-        max_attempts: fields
-            .ignore_if_invalid("maxAttempts", |fields, name| fields.integer(name, 1, INT_MAX)),
-        wait_for_data_work: fields.ignore_if_invalid("waitForDataWork", Fields::flag),
-        start_period: fields.ignore_if_invalid("startPeriodSeconds", positive_seconds),
-        healthy_deadline: fields.ignore_if_invalid("healthyDeadlineSeconds", positive_seconds),
+        keep_image: fields.flag("keepImage"),
+        max_attempts: fields.integer("maxAttempts", 1, INT_MAX),
+        wait_for_data_work: fields.flag("waitForDataWork"),
+        start_period: positive_seconds(fields, "startPeriodSeconds"),
+        healthy_deadline: positive_seconds(fields, "healthyDeadlineSeconds"),
     }
 }
 

@@ -43,7 +43,7 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
     let needs_index = protocol != HealthProtocol::Command && fixed_port.is_none();
     let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
     let (command, argv) = read_command(&mut inner).unwrap_or_default();
-    let headers = inner.ignore_if_invalid("headers", |inner, _| read_headers(inner, protocol));
+    let headers = read_headers(&mut inner, protocol);
     let check = HealthCheck {
         path: inner.text("path"),
         port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
@@ -83,14 +83,10 @@ pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> Heal
 fn read_command(fields: &mut Fields) -> Option<(Option<String>, Vec<String>)> {
     let mut inner = fields.object("command")?;
     let value = inner.non_empty_text("value");
-    let argv = inner.ignore_if_invalid("argv", |inner, name| {
-        let argv = inner.texts(name)?;
-        if value.is_some() && !argv.is_empty() {
-            inner.violation(name, "must not be set together with 'value'");
-        }
-        Some(argv)
-    });
-    let argv = argv.unwrap_or_default();
+    let argv = inner.texts("argv").unwrap_or_default();
+    if value.is_some() && !argv.is_empty() {
+        inner.violation("argv", "must not be set together with 'value'");
+    }
     let value = if argv.is_empty() { inner.required("value", value) } else { value };
     inner.finish();
     Some((value, argv))

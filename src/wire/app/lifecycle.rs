@@ -10,29 +10,26 @@ use platformd_core::domain::{AppId, RunSpec};
 
 /// Call this after `spec.dependencies` is set.
 pub(super) fn read(fields: &mut Fields, spec: &RunSpec, group: &str) -> Lifecycle {
-    let read = |fields: &mut Fields, name| {
-        let mut inner = fields.object(name)?;
-        let restart = inner.text("restart").map(|text| RestartPolicy::parse(&text));
-        if restart == Some(None) {
-            inner.violation("restart", "must be 'no', 'on-failure' or 'on-failure:N'");
+    let Some(mut inner) = fields.object("lifecycle") else { return Lifecycle::default() };
+    let restart = inner.text("restart").map(|text| RestartPolicy::parse(&text));
+    if restart == Some(None) {
+        inner.violation("restart", "must be 'no', 'on-failure' or 'on-failure:N'");
+    }
+    let is_singleton = inner.flag("singleton").unwrap_or_default();
+    let mut lifecycle = Lifecycle { restart: restart.flatten(), is_singleton, ..Lifecycle::default() };
+    for (id, seconds) in inner.map("dependencyTimeouts").into_iter().flatten() {
+        let seconds = seconds.as_u64().filter(|seconds| i32::try_from(*seconds).is_ok());
+        let Some((id, seconds)) = AppId::resolve(id, group).ok().zip(seconds) else {
+            inner.violation("dependencyTimeouts", "must have whole seconds by the ids of apps");
+            break;
+        };
+        // An update may remove a dependency without knowing this field.
+        if spec.dependencies.contains(id.as_str()) {
+            lifecycle.dependency_timeouts.insert(id.to_string(), Duration::from_secs(seconds));
         }
-        let is_singleton = inner.flag("singleton").unwrap_or_default();
-        let mut lifecycle = Lifecycle { restart: restart.flatten(), is_singleton, ..Lifecycle::default() };
-        for (id, seconds) in inner.map("dependencyTimeouts").into_iter().flatten() {
-            let seconds = seconds.as_u64().filter(|seconds| i32::try_from(*seconds).is_ok());
-            let Some((id, seconds)) = AppId::resolve(id, group).ok().zip(seconds) else {
-                inner.violation("dependencyTimeouts", "must have whole seconds by the ids of apps");
-                break;
-            };
-            // An update may remove a dependency without knowing this field.
-            if spec.dependencies.contains(id.as_str()) {
-                lifecycle.dependency_timeouts.insert(id.to_string(), Duration::from_secs(seconds));
-            }
-        }
-        inner.finish();
-        Some(lifecycle)
-    };
-    fields.ignore_if_invalid("lifecycle", read).unwrap_or_default()
+    }
+    inner.finish();
+    lifecycle
 }
 
 pub(super) fn write(Lifecycle { restart, is_singleton, dependency_timeouts }: &Lifecycle) -> Option<Value> {

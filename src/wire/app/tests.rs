@@ -11,11 +11,11 @@ use platformd_core::domain::{
     AppId, AppVersion, DeploymentId, Network, RunSpec, SpecVersion, Timestamp, Violation, validate,
 };
 
-mod added_fields;
 mod bad_input;
 mod generated;
 mod golden;
 mod merging;
+mod own_fields;
 mod placement;
 mod reference;
 

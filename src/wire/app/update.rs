@@ -52,8 +52,6 @@ pub fn decode_update_in(body: &Value, base_group: &str) -> Result<AppUpdate, App
     let version = body.get("version").and_then(Value::as_str).map(parse_version);
     let fields = body.as_object().into_iter().flatten();
     let fields = fields.filter(|(name, value)| !value.is_null() && !TASK_LISTS.contains(&name.as_str()));
-    // An ignored field must not replace the current value.
-    let fields = fields.filter(|(name, _)| !problems.is_ignored(&format!("/{name}")));
     let body: Map<String, Value> = fields.map(|(name, value)| (name.clone(), value.clone())).collect();
     let warnings = problems.into_warnings()?;
     let has_definition_fields = body.keys().any(|name| is_definition_field(name));

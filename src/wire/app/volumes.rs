@@ -31,14 +31,11 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     }
     let secret = inner.non_empty_text("secret");
     let kv = inner.non_empty_text("kv").map(|key| FileKey { key, index: None });
-    let file_mode = inner.ignore_if_invalid("fileMode", |inner, _| read_file_mode(inner, secret.is_some()));
-    let unpack = inner.ignore_if_invalid("unpack", |inner, name| {
-        let unpack = inner.flag(name)?;
-        if unpack && (secret.is_none() || file_mode.is_some()) {
-            inner.violation(name, "is only for a secret without fileMode");
-        }
-        Some(unpack)
-    });
+    let file_mode = read_file_mode(&mut inner, secret.is_some());
+    let unpack = inner.flag("unpack").unwrap_or_default();
+    if unpack && (secret.is_none() || file_mode.is_some()) {
+        inner.violation("unpack", "is only for a secret without fileMode");
+    }
     let is_persistent = inner.value("persistent").is_some();
     let persistent = inner.object("persistent").and_then(read_size);
     let host_path = inner.non_empty_text("hostPath");
@@ -47,28 +44,19 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     if sources.into_iter().filter(|is_given| *is_given).count() > 1 {
         problems.violation(inner.path(), "must have only one of hostPath, persistent, secret and kv");
     }
-    let project = inner.ignore_if_invalid("project", |inner, name| {
-        let directory = inner.non_empty_text(name)?;
-        if sources.contains(&true) {
-            inner.violation(name, "must not be set together with hostPath, persistent, secret or kv");
-        }
-        Some(directory)
-    });
-    let seed = inner.ignore_if_invalid("seed", |inner, name| {
-        let seed = Seed::deserialize(inner.value(name)?).ok().filter(Seed::is_valid);
-        if seed.is_none() || project.is_none() {
-            inner.violation(name, format!("needs 'project', and {SEED_RULE}"));
-        }
-        seed
-    });
-    let image = inner.ignore_if_invalid("image", |inner, name| {
-        let image = inner.non_empty_text(name)?;
-        let is_alone = !sources.contains(&true) && project.is_none() && read_only == Some(true);
-        if !is_alone || StoredImageName::parse(&image).is_none() {
-            inner.violation(name, "must name a stored image, with the mode RO and no other source");
-        }
-        Some(image)
-    });
+    let project = inner.non_empty_text("project");
+    if project.is_some() && sources.contains(&true) {
+        inner.violation("project", "must not be set together with hostPath, persistent, secret or kv");
+    }
+    let seed = inner.value("seed").map(|seed| Seed::deserialize(seed).ok().filter(Seed::is_valid));
+    if seed.as_ref().is_some_and(|seed| seed.is_none() || project.is_none()) {
+        inner.violation("seed", format!("needs 'project', and {SEED_RULE}"));
+    }
+    let image = inner.non_empty_text("image");
+    let is_alone = !sources.contains(&true) && project.is_none() && read_only == Some(true);
+    if image.as_ref().is_some_and(|image| !is_alone || StoredImageName::parse(image).is_none()) {
+        inner.violation("image", "must name a stored image, with the mode RO and no other source");
+    }
     if is_persistent && read_only == Some(true) {
         inner.violation("mode", "must be RW for a persistent volume");
     }
@@ -94,9 +82,9 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         secret,
         kv,
         file_mode,
-        unpack: unpack.unwrap_or_default(),
+        unpack,
         project,
-        seed,
+        seed: seed.flatten(),
         image,
     })
 }
@@ -232,13 +220,9 @@ pub(super) fn write(volume: &Volume) -> Value {
     }
 }
 
-/// One wrong option voids all. Otherwise `"pauseSeconds": 0` could stay without the command that makes it safe.
+/// Refuses unknown options. Otherwise `"pauseSeconds": 0` could stay without the misspelt command that makes it safe.
 pub(super) fn read_backup(fields: &mut Fields) -> Option<BackupOptions> {
-    fields.ignore_if_invalid("backup", read_backup_options)
-}
-
-fn read_backup_options(fields: &mut Fields, name: &'static str) -> Option<BackupOptions> {
-    let mut inner = fields.object(name)?;
+    let mut inner = fields.object("backup")?;
     let (enabled, before) = (inner.flag("enabled"), inner.non_empty_text("before"));
     let pause = inner.integer("pauseSeconds", 0, BACKUP_PAUSE_SECONDS_MAX);
     inner.finish_strictly();

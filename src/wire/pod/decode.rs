@@ -147,8 +147,7 @@ fn read_volume(item: &Item, problems: &Problems) -> Option<PodVolume> {
     let name = inner.short_text("name");
     let name = inner.required("name", name);
     let (host, secret) = (inner.short_text("host"), inner.short_text("secret"));
-    let file_mode =
-        inner.ignore_if_invalid("fileMode", |inner, _| volumes::read_file_mode(inner, secret.is_some()));
+    let file_mode = volumes::read_file_mode(&mut inner, secret.is_some());
     inner.unsupported("persistent", "persistent volumes of pods");
     inner.finish();
     let source = match (host, secret) {

@@ -184,16 +184,19 @@ fn warns_about_executor_resources_beyond_the_default() {
 }
 
 #[test]
-fn ignores_invalid_values_of_fields_that_earlier_releases_did_not_know() {
+fn refuses_invalid_values_of_fields_that_marathon_lacks() {
     let mut pod = json!({
         "id": "/pod",
         "containers": [{"name": "a", "exec": {"command": {"shell": "serve"}}, "resources": {"cpus": 0.1, "mem": 32}}],
         "volumes": [{"name": "tmp"}],
         "scheduling": {"upgrade": {"canary": {"share": 10}}},
     });
-    let expected = decode_pod(&pod).unwrap().spec;
+    decode_pod(&pod).unwrap();
+    let paths = |pod: &Value| -> Vec<String> {
+        decode_pod(pod).unwrap_err().violations().iter().map(|it| it.path.clone()).collect()
+    };
     pod["volumes"][0]["fileMode"] = json!(600);
+    assert_eq!(paths(&pod), ["/volumes(0)/fileMode"]);
     pod["scheduling"]["upgrade"]["canary"]["minRequests"] = json!("many");
-    let decoded = decode_pod(&pod).unwrap();
-    assert_eq!((decoded.spec, decoded.warnings.len()), (expected, 2));
+    assert_eq!(paths(&pod), ["/scheduling/upgrade/canary/minRequests"]);
 }
