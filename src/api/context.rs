@@ -193,11 +193,6 @@ pub trait Members: Send + Sync + 'static {
     /// complete sentence.
     fn no_leader_reason(&self) -> Option<String>;
 
-    /// The level of a master's release; `None` if it does not answer.
-    fn level_of<'a>(&'a self, _master: &'a Master) -> BoxFuture<'a, Option<Level>> {
-        Box::pin(std::future::ready(None))
-    }
-
     /// The members, with what this master's latest queries have found. Asks nobody.
     fn known(&self) -> Vec<KnownMaster> {
         Vec::new()

@@ -3,7 +3,7 @@
 //! A write is forwarded only once: if the leader fails, the write may have happened, and only the client
 //! can decide whether to retry. A read is repeated on the next leader unless its response has started.
 //!
-//! Requests travel over the cluster port, where masters are authenticated. A leader below level 3 gets them over HTTP.
+//! Requests travel over the cluster port, where masters are authenticated.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,10 +24,9 @@ use crate::extract::{Query, incomplete};
 use crate::http::accept::accepts_event_stream;
 use crate::http::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use crate::route::{Resolved, Route, ServedBy};
-use platformd_base::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
+use platformd_base::env::{ClientSocket, injected_bugs, open_files};
 use platformd_base::store::{Leadership, Master, View};
-use platformd_base::transport::{Connection, Io, Purpose, send_http};
-use platformd_core::domain::Level;
+use platformd_base::transport::{Io, Purpose, send_http};
 use platformd_master::service::ServiceError;
 
 /// Longest wait for a leader, or for the next one after a leader was lost. Source: Marathon tries 10 times,
@@ -427,19 +426,10 @@ async fn connect(context: &Context, leader: &Master) -> Result<LeaderConnection,
     let Ok(Ok(permit)) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
         return Err(bad_gateway("This master forwards too many requests. Nothing was changed; try again."));
     };
-    // The leader may have raised the level before this master learns of it, and then trusts no request over HTTP.
-    let has_level = context.store().snapshot().level() >= Level::ACCESS;
-    let uses_cluster_port =
-        has_level || leader.https.is_some() || context.members.level_of(leader).await >= Some(Level::ACCESS);
-    let address = if uses_cluster_port { &leader.cluster } else { &leader.http };
-    let connecting = async {
-        if uses_cluster_port {
-            return context.security.dial(address, Purpose::Api).await.map(Connection::into_stream);
-        }
-        TcpStream::connect(address.as_str()).await.map(|stream| Box::new(stream) as Box<dyn Io>)
-    };
+    let address = &leader.cluster;
+    let connecting = context.security.dial(address, Purpose::Api);
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(Ok(stream)) => stream,
+        Ok(Ok(connection)) => connection.into_stream(),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             return Err(bad_gateway("Connection to leader refused."));
         }

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::client_stream::{ClientStream, RequestBody};
-use self::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
+use self::listeners::{Accepted, Channel, Listeners};
 use crate::access::allowed_hosts::AllowedHosts;
 use crate::error::ApiError;
 use crate::http::headers::VIA;
@@ -48,16 +48,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for a TLS handshake, from its first byte.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For tests: serves plain HTTP under any host name, as a master below level 3 does.
+/// For tests: serves plain HTTP under any host name.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
     max_connections: usize,
     shutdown: CancellationToken,
 ) {
-    let forwarding_over_http = ForwardingOverHttp::Always;
-    let listeners = Listeners { http: Some(listener), forwarding_over_http, ..Listeners::default() };
-    serve_all(listeners, router, AllowedHosts::Any, max_connections, shutdown).await;
+    serve_for_hosts(listener, router, AllowedHosts::Any, max_connections, shutdown).await;
 }
 
 /// Serves plain HTTP on a server to which nobody forwards requests.
@@ -81,7 +79,6 @@ pub async fn serve_all(
     shutdown: CancellationToken,
 ) {
     let connections = Connections::new(max_connections);
-    let forwarding = listeners.forwarding_over_http.clone();
     let mut incoming = listeners.incoming();
     let mut serving = JoinSet::new();
     loop {
@@ -100,7 +97,7 @@ pub async fn serve_all(
                     let connection = connections.add();
                     let local = if let Accepted::Http(stream) = &accepted { stream.local_addr().ok() } else { None };
                     let socket = ClientSocket::new(peer, local);
-                    let opening = open(accepted, Arc::clone(&connection), forwarding.clone());
+                    let opening = open(accepted, Arc::clone(&connection));
                     let serving_one =
                         serve_one(Box::pin(opening), socket, router.clone(), hosts.clone(), connection, shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
@@ -124,7 +121,7 @@ pub async fn serve_all(
 type Opened = Option<(Box<dyn Io>, Channel)>;
 
 /// Waits for the first byte, before which a connection needs no buffers, and completes the handshake of HTTPS.
-async fn open(accepted: Accepted, connection: Arc<Connection>, forwarding: ForwardingOverHttp) -> Opened {
+async fn open(accepted: Accepted, connection: Arc<Connection>) -> Opened {
     let watched = |stream: Box<dyn Io>| Box::new(ClientStream::new(stream, connection)) as Box<dyn Io>;
     let (mut stream, acceptor) = match accepted {
         Accepted::Forwarded(stream) => return Some((watched(stream), Channel::Forwarded)),
@@ -135,7 +132,7 @@ async fn open(accepted: Accepted, connection: Arc<Connection>, forwarding: Forwa
     // Responses are small and written at once, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let stream = watched(Box::new(stream));
-    let Some(acceptor) = acceptor else { return Some((stream, Channel::Http(forwarding))) };
+    let Some(acceptor) = acceptor else { return Some((stream, Channel::Http)) };
     if !HttpsAcceptor::is_handshake(first) {
         return Some((stream, Channel::Misdirected));
     }

@@ -17,7 +17,6 @@ use crate::credentials::{Credential, Presented, Rejection};
 use crate::leader_proxy;
 use crate::route::Route;
 use platformd_base::env;
-use platformd_core::domain::Level;
 use platformd_core::state::TokenRow;
 use platformd_master::service::{Caller, token_digest};
 
@@ -84,11 +83,6 @@ async fn find_token(context: &Context, digest: &str) -> Result<Arc<TokenRow>, Re
     // An unknown token may be newer than this master's copy.
     if let Some(row) = is_confirmed(context).then(find).flatten() {
         return Ok(row);
-    }
-    // Leaders of earlier releases confirm nothing without a password, and there are no tokens then.
-    let has_no_tokens = context.store().snapshot().level() < Level::ACCESS;
-    if has_no_tokens && context.not_ready_reason().is_none() {
-        return Err(Rejection::Wrong);
     }
     Box::pin(confirm(context)).await?;
     find().ok_or(Rejection::Wrong)

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::credentials::Credential;
 use crate::error::ApiError;
 use platformd_core::api_types::error::ErrorCode;
-use platformd_core::domain::{AccessRole, Level, Permission};
+use platformd_core::domain::{AccessRole, Permission};
 use platformd_master::links::{Delegation, ON_BEHALF_OF};
 use platformd_master::service::Caller;
 
@@ -29,14 +29,6 @@ pub(super) fn narrow(
     };
     let state = context.store().snapshot();
     let name = state.datacenters.name();
-    // An older leader would ignore the header.
-    if state.level() < Level::DATACENTERS {
-        let message =
-            format!("Datacenter {name} does not have level {} yet. Upgrade it.", Level::DATACENTERS);
-        return Err(
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message).with_code(ErrorCode::NeedsUpgrade)
-        );
-    }
     if state.datacenters.links().get(&datacenter).is_some_and(|link| link.is_disconnected) {
         let message = format!("Datacenter {name} has disconnected {datacenter}.");
         let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message);

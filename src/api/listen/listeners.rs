@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
@@ -10,9 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::http::headers::{HOST_CHECKED, HTTPS, VIA};
 use platformd_base::env::net::{TcpListener, TcpStream};
-use platformd_base::store::StateStore;
 use platformd_base::transport::{HttpsAcceptor, Io};
-use platformd_core::domain::Level;
 
 /// What a master tells the leader about a client. `X-Forwarded-For` counts only together with [`VIA`].
 const FORWARDING_HEADERS: [HeaderName; 3] = [VIA, HOST_CHECKED, HTTPS];
@@ -31,17 +28,6 @@ pub struct Listeners {
     pub mesos_http: Option<TcpListener>,
     pub https: Option<HttpsListener>,
     pub forwarded: Option<mpsc::Receiver<ForwardedConnection>>,
-    pub forwarding_over_http: ForwardingOverHttp,
-}
-
-/// Whether a client of plain HTTP may be a master that forwards a request.
-#[derive(Clone, Default)]
-pub enum ForwardingOverHttp {
-    #[default]
-    Never,
-    /// Below [`Level::ACCESS`], masters forward in this way.
-    BelowLevel(Arc<dyn StateStore>),
-    Always,
 }
 
 pub(crate) enum Accepted {
@@ -78,7 +64,7 @@ fn accept_all(
 
 /// How the requests of a connection arrive.
 pub(crate) enum Channel {
-    Http(ForwardingOverHttp),
+    Http,
     Https,
     /// Plain HTTP on the port for HTTPS. Such requests are not handled.
     Misdirected,
@@ -86,23 +72,15 @@ pub(crate) enum Channel {
 }
 
 impl Channel {
-    /// Removes the headers of a forwarded request unless a master can have sent them, and marks requests over HTTPS.
+    /// Removes the headers of a forwarded request unless a master has sent them, and marks requests over HTTPS.
     pub(crate) fn correct(&self, headers: &mut HeaderMap) {
-        if FORWARDING_HEADERS.iter().any(|name| headers.contains_key(name)) && !self.may_forward() {
+        if !matches!(self, Self::Forwarded) {
             for name in FORWARDING_HEADERS {
                 headers.remove(name);
             }
         }
         if matches!(self, Self::Https) {
             headers.insert(HTTPS, HeaderValue::from_static("?1"));
-        }
-    }
-
-    fn may_forward(&self) -> bool {
-        match self {
-            Self::Forwarded | Self::Http(ForwardingOverHttp::Always) => true,
-            Self::Http(ForwardingOverHttp::BelowLevel(store)) => store.snapshot().level() < Level::ACCESS,
-            Self::Http(ForwardingOverHttp::Never) | Self::Https | Self::Misdirected => false,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, Request, StatusCode, header};
+use axum::http::{Method, Request, StatusCode, header};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
@@ -12,11 +12,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::timeout;
 
 use crate::context::Context;
-use crate::credentials::Presented;
 use crate::error::ApiError;
 use platformd_core::domain::{AgentInfo, TaskId};
 use platformd_core::state::{AgentAvailability, ClusterState};
-use platformd_master::agent_client::{AGENT_TIMEOUT, knows_masters};
+use platformd_master::agent_client::AGENT_TIMEOUT;
 use platformd_master::service::{Caller, authorize_output, authorize_task};
 
 /// Longest wait for this master's copy of the state to include a new task.
@@ -36,17 +35,9 @@ pub(super) async fn request(
     agent: &AgentInfo,
     method: Method,
     path: &str,
-    client_headers: &HeaderMap,
     upgrade: Option<&str>,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
     let mut request = Request::builder().method(method).uri(path);
-    // Older agents do not recognize masters, and have the same users. No agent may learn a token.
-    let is_password = |it: Presented| matches!(it, Presented::Password(_)) && it.token().is_none();
-    let is_passed_on =
-        !knows_masters(agent) && Presented::in_headers(client_headers).is_some_and(is_password);
-    if let Some(authorization) = client_headers.get(header::AUTHORIZATION).filter(|_| is_passed_on) {
-        request = request.header(header::AUTHORIZATION, authorization);
-    }
     if let Some(protocol) = upgrade {
         request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
     }
@@ -96,7 +87,7 @@ fn is_replaced(state: &ClusterState, task: &TaskId) -> bool {
 }
 
 /// Like [`task_agent`], but also for a removed task that the history of events still names.
-pub(super) fn past_task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
+fn past_task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
     task_agent(state, task).or_else(|| {
         let agent = state.history.agent_of_task(&task.without_container())?;
         state.agents.get(agent).map(|agent| Arc::clone(&agent.info))
@@ -109,7 +100,6 @@ pub(super) async fn get_task_resource(
     context: &Context,
     task: &TaskId,
     path: &str,
-    client_headers: &HeaderMap,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
     let find = |state: &ClusterState| match task_agent(state, task) {
         None if !is_replaced(state, task) => None,
@@ -118,14 +108,13 @@ pub(super) async fn get_task_resource(
     let known = past_task_agent(&*context.read(/* stale */ true).await?, task);
     let agent = if known.is_some() { known } else { wait_for(context, find).await?.flatten() };
     if let Some(agent) = agent {
-        return request(context, &agent, Method::GET, path, client_headers, None).await;
+        return request(context, &agent, Method::GET, path, None).await;
     }
     let view = context.read(/* stale */ true).await?;
     let reachable = view.agents.values().filter(|row| row.availability == AgentAvailability::Registered);
     let agents: Vec<_> = reachable.take(AGENTS_ASKED_MAX).map(|row| Arc::clone(&row.info)).collect();
     drop(view);
-    let requests =
-        agents.iter().map(|agent| request(context, agent, Method::GET, path, client_headers, None));
+    let requests = agents.iter().map(|agent| request(context, agent, Method::GET, path, None));
     let mut responses = requests.collect::<FuturesUnordered<_>>();
     while let Some(response) = responses.next().await {
         if response.is_ok() {

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -29,7 +28,6 @@ use crate::http::headers::warn;
 use crate::route::Resource;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
-use platformd_core::protocol::logs::LineFilter;
 use platformd_core::state::ClusterState;
 
 /// Maximum number of instances whose output is streamed at the same time.
@@ -48,7 +46,6 @@ type Lines = BoxStream<'static, Result<Line, axum::Error>>;
 pub(crate) async fn stream(
     State(context): State<Context>,
     query: Query,
-    headers: HeaderMap,
     Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
     let app = AppId::parse(&id).map_err(|_| ApiError::unknown_uri())?;
@@ -73,9 +70,7 @@ pub(crate) async fn stream(
         query: logs::agent_query(&query),
         grep: query.get("grep").map(str::to_owned),
         with_times: query.flag("timestamps", false),
-        filter,
         context,
-        headers,
         app,
         group,
     };
@@ -167,23 +162,20 @@ const INTERRUPTED: &[u8] =
 /// Opens the outputs of single tasks.
 struct Follower {
     context: Context,
-    headers: HeaderMap,
     app: AppId,
     /// Set if `app` is a group.
     group: Option<Group>,
     /// Query string of the requests to agents.
     query: String,
     grep: Option<String>,
-    filter: LineFilter,
     with_times: bool,
     shown: BTreeSet<TaskId>,
 }
 
 impl Follower {
     async fn open(&self, task: &TaskId, has_prefix: bool) -> Result<Lines, ApiError> {
-        logs::check_can_filter(&self.context, task, &self.filter)?;
         let path = agent_client::task_path(task, &format!("logs?{}&timestamps=true", self.query));
-        let response = agent_client::get_task_resource(&self.context, task, &path, &self.headers).await?;
+        let response = agent_client::get_task_resource(&self.context, task, &path).await?;
         let prefix = if has_prefix { self.prefix(task) } else { Arc::from("") };
         let with_times = self.with_times;
         let lines = lines(Body::new(response.into_body()).into_data_stream());

@@ -16,7 +16,7 @@ pub(crate) async fn show(
     query: Query,
 ) -> Result<Json<AuthorityInfo>, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let missing = "The cluster has no certificate authority yet. For the API, upgrade all masters, and start one with --https. \
+    let missing = "The cluster has no certificate authority yet. For the API, start a master with --https. \
          For apps, give one a host name.";
     view.authority().and_then(|row| info(row)).ok_or_else(|| ApiError::missing(missing))
 }

@@ -179,7 +179,7 @@ impl Extras {
         if violations.is_empty() { Ok(extras) } else { Err(violations) }
     }
 
-    /// Without a deployment, or below level 7: sets those that `checked` lists as changed, one by one.
+    /// Without a deployment: sets those that `checked` lists as changed, one by one.
     /// Fails only if the cluster has changed since, or has no leader.
     pub(super) async fn apply(
         self,
@@ -204,9 +204,7 @@ impl Extras {
             };
             result.map_err(|error| match error {
                 JobError::Service(error) => error,
-                other => {
-                    ServiceError::Invalid(format!("The apps are deployed, but job {id} is not: {other}"))
-                }
+                other => ServiceError::Invalid(format!("Job {id} is not stored: {other}")),
             })?;
         }
         for (_, app, policy) in self.policies {

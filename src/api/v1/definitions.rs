@@ -28,7 +28,7 @@ use platformd_core::api_types::definitions::{
     DefinitionList, DeployRequest, DeployResponse, Preview, VersionList, Warning,
 };
 use platformd_core::api_types::projects::{COMMIT_BYTES_MAX, MESSAGE_BYTES_MAX};
-use platformd_core::domain::{AppId, Level};
+use platformd_core::domain::AppId;
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{Caller, Definitions, ServiceError, version_outcomes};
 
@@ -81,7 +81,7 @@ pub(crate) async fn deploy(
     }
     let apps = definitions.iter().flat_map(|it| &it.apps).map(|(id, _)| id.clone()).collect();
     let mut response = DeployResponse { apps, warnings, ..DeployResponse::default() };
-    let (definitions, mut extras, mut response) = if is_dry_run || !extras.is_empty() {
+    let (definitions, extras, mut response) = if is_dry_run || !extras.is_empty() {
         let (view, context) = (context.read(/* stale */ false).await?, Arc::clone(&context));
         // A preview tells the audit log that nothing has changed.
         let notes = if is_dry_run { Arc::clone(&request.caller.notes) } else { Arc::default() };
@@ -108,17 +108,14 @@ pub(crate) async fn deploy(
         extras.apply(&context, &request.caller, &response.extras).await?;
         return Ok(Json(response).into_response());
     };
-    if context.store().snapshot().level() >= Level::V0_4 {
-        definitions.extras = std::mem::take(&mut extras).changes;
-    }
-    let (paths, caller) = (definitions.paths.clone(), request.caller.clone());
+    definitions.extras = extras.changes;
+    let paths = definitions.paths.clone();
     let result = context.service.define(definitions, request.options(false)).await;
     let deployment = result.map_err(|error| refused(error, &response.warnings))?;
     add_warnings(&mut response.warnings, &deployment.warnings, &paths);
     let state = context.store().snapshot();
     response.dangers.extend(aborted_migrations(&state, &deployment));
     describe_start(&state, &deployment, &mut response);
-    extras.apply(&context, &caller, &response.extras).await?;
     Ok(deployment_response(StatusCode::OK, &json!(response), &deployment))
 }
 

@@ -23,7 +23,7 @@ use crate::credentials::Credential;
 use crate::error::ApiError;
 use platformd_base::env;
 use platformd_base::transport::Connection;
-use platformd_core::domain::{Level, TaskId};
+use platformd_core::domain::TaskId;
 use platformd_core::protocol::{EXEC_PROTOCOL, ExecRequest};
 use platformd_core::state::ClusterState;
 use platformd_master::service::Caller;
@@ -82,19 +82,9 @@ async fn serve(
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
     let agent = agent_client::find_agent(&context, caller, &task).await?;
-    if port.is_some() && agent.level < Level::V0_3 {
-        let message = format!("Agent {} is too old to forward ports. Upgrade it.", agent.hostname);
-        return Err(ApiError::new(StatusCode::CONFLICT, message));
-    }
     let port = port.map(|port| port_of_task(&context.store().snapshot(), &task, port).unwrap_or(port));
-    let response = agent_client::request(
-        &context,
-        &agent,
-        axum::http::Method::POST,
-        "/v1/exec",
-        request.headers(),
-        Some(EXEC_PROTOCOL),
-    );
+    let response =
+        agent_client::request(&context, &agent, axum::http::Method::POST, "/v1/exec", Some(EXEC_PROTOCOL));
     let unreachable = |error: &dyn std::error::Error| {
         let message = format!("Agent {} refused the connection: {error}.", agent.hostname);
         ApiError::new(StatusCode::BAD_GATEWAY, message)

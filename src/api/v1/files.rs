@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{Method, header};
 use axum::response::Response;
 
 use super::{agent_client, logs};
@@ -17,7 +17,6 @@ pub(crate) async fn read(
     Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
-    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let permit = logs::permit()?;
     let task = TaskId::new(id);
@@ -25,8 +24,7 @@ pub(crate) async fn read(
     let query = [("path", query.get("path").unwrap_or_default())];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     let path = agent_client::task_path(&task, &format!("files?{query}"));
-    let (parts, body) =
-        agent_client::request(&context, &agent, Method::GET, &path, &headers, None).await?.into_parts();
+    let (parts, body) = agent_client::request(&context, &agent, Method::GET, &path, None).await?.into_parts();
     let mut response = logs::continuing(Body::new(body).into_data_stream(), permit);
     for name in [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CONTENT_DISPOSITION] {
         if let Some(value) = parts.headers.get(&name) {

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use http_body_util::{BodyExt as _, Limited};
 
@@ -14,7 +14,7 @@ use crate::route::Resource;
 use platformd_base::env::blocking;
 use platformd_core::api_types::images::{ImageList, Pull, VersionImage};
 use platformd_core::domain::image::ImageDetails;
-use platformd_core::domain::{AppId, AppVersion, Level, PullProgress, SpecVersion, TaskState};
+use platformd_core::domain::{AppId, AppVersion, PullProgress, SpecVersion, TaskState};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
 const DETAILS_BYTES_MAX: usize = 64 << 10;
@@ -47,18 +47,14 @@ pub(crate) async fn inspect(
     let current = view.current(&app).ok_or_else(|| ApiError::missing_app(&app))?;
     let name = current.spec.image().ok_or_else(|| ApiError::missing(format!("App '{app}' has no image")))?;
     let digest = view.pinned_images(current).and_then(|pinned| pinned.digests.get(name));
-    let can_answer = |row: &&AgentRow| {
-        row.availability == AgentAvailability::Registered
-            && row.info.has_docker
-            && row.info.level >= Level::V0_3
-    };
+    let can_answer =
+        |row: &&AgentRow| row.availability == AgentAvailability::Registered && row.info.has_docker;
     let mut tasks = view.app_instances(&app).filter_map(|row| row.task.as_ref());
     let own =
         tasks.find_map(|task| Some((Some(&**view.agents.get(&task.agent)?).filter(can_answer)?, &task.id)));
     let agent =
         own.map(|(agent, _)| agent).or_else(|| view.agents.values().map(|row| &**row).find(can_answer));
-    let agent = agent
-        .ok_or_else(|| ApiError::missing("No reachable agent of this release runs containers".to_owned()))?;
+    let agent = agent.ok_or_else(|| ApiError::missing("No reachable agent runs containers".to_owned()))?;
     let resolve = query.flag("resolve", false).to_string();
     let pairs = [
         ("name", Some(name)),
@@ -69,8 +65,7 @@ pub(crate) async fn inspect(
     let pairs = pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let path =
         format!("/v1/image?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
-    let response =
-        agent_client::request(&context, &agent.info, Method::GET, &path, &HeaderMap::new(), None).await?;
+    let response = agent_client::request(&context, &agent.info, Method::GET, &path, None).await?;
     let body = Limited::new(response.into_body(), DETAILS_BYTES_MAX).collect().await.ok();
     let details = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
     let invalid = || {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -18,9 +18,8 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::compression::Streaming;
-use platformd_core::domain::{Level, TaskId};
+use platformd_core::domain::TaskId;
 use platformd_core::protocol::logs::LineFilter;
-use platformd_master::agent_client::AgentError;
 use platformd_master::service::authorize_output;
 
 /// Maximum number of concurrent responses. Each one uses two connections.
@@ -53,27 +52,11 @@ pub(super) fn filter(query: &Query) -> Result<LineFilter, ApiError> {
         .map_err(|message| ApiError::new(StatusCode::BAD_REQUEST, message))
 }
 
-/// Fails if the agent of `task` is too old for the filter.
-pub(super) fn check_can_filter(
-    context: &Context,
-    task: &TaskId,
-    filter: &LineFilter,
-) -> Result<(), ApiError> {
-    if filter.is_selective()
-        && let Some(agent) = agent_client::past_task_agent(&context.store().snapshot(), task)
-        && agent.level < Level::V0_4
-    {
-        return Err(AgentError::Outdated { hostname: agent.hostname.clone() }.into());
-    }
-    Ok(())
-}
-
 pub(crate) async fn stream(
     State(context): State<Context>,
     Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
-    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let permit = permit()?;
     let mut task = TaskId::new(id);
@@ -83,13 +66,12 @@ pub(crate) async fn stream(
         task = previous
             .ok_or_else(|| ApiError::missing(format!("Task '{task}' is the first of its instance")))?;
     }
-    check_can_filter(&context, &task, &filter(&query)?)?;
+    filter(&query)?;
     let with_times = query.flag("timestamps", false);
-    // Older agents refuse this parameter.
     let masked = if query.flag("masked", false) { "&masked=true" } else { "" };
     let resource = format!("logs?{}&timestamps={with_times}{masked}", agent_query(&query));
     let path = agent_client::task_path(&task, &resource);
-    let response = agent_client::get_task_resource(&context, &task, &path, &headers).await?;
+    let response = agent_client::get_task_resource(&context, &task, &path).await?;
     Ok(continuing(Body::new(response.into_body()).into_data_stream(), permit))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Limited};
@@ -120,11 +120,7 @@ impl UsageSum {
 
 /// In the response, the `totals` of an agent are its resources. For an app, they are what its measured tasks request. With
 /// `app`, the response is about that app alone, and also has `instances`: its tasks.
-pub(crate) async fn show(
-    State(context): State<Context>,
-    query: Query,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
+pub(crate) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let agents = view.agents.values().filter(|row| row.can_run_tasks()).map(|row| Arc::clone(&row.info));
     let app_filter = query.get("app");
@@ -133,7 +129,7 @@ pub(crate) async fn show(
         |app| format!("/v1/usage?app={}", utf8_percent_encode(app, NON_ALPHANUMERIC)),
     );
     let requests: Vec<_> =
-        agents.map(|agent| query_agent(Arc::clone(&context), agent, path.clone(), headers.clone())).collect();
+        agents.map(|agent| query_agent(Arc::clone(&context), agent, path.clone())).collect();
     let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
     let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
     let mut apps: BTreeMap<AppId, UsageSum> = BTreeMap::new();
@@ -207,19 +203,13 @@ async fn query_agent(
     context: Context,
     agent: Arc<AgentInfo>,
     path: String,
-    headers: HeaderMap,
 ) -> (Arc<AgentInfo>, Result<AgentUsage, String>) {
-    let usage = read_usage(&context, &agent, &path, &headers).await;
+    let usage = read_usage(&context, &agent, &path).await;
     (agent, usage)
 }
 
-async fn read_usage(
-    context: &Context,
-    agent: &AgentInfo,
-    path: &str,
-    headers: &HeaderMap,
-) -> Result<AgentUsage, String> {
-    let request = agent_client::request(context, agent, Method::GET, path, headers, None);
+async fn read_usage(context: &Context, agent: &AgentInfo, path: &str) -> Result<AgentUsage, String> {
+    let request = agent_client::request(context, agent, Method::GET, path, None);
     let response = timeout(AGENT_TIMEOUT, request).await.map_err(|_| "no response".to_owned())?;
     let response = response.map_err(|error| error.message().to_owned())?;
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

@@ -19,7 +19,7 @@ use platformd_core::api_types::volume_backups::{
     BackupRestoreRequest, BackupTarget, BackupTargetRequest,
 };
 use platformd_core::api_types::volumes::VolumeList;
-use platformd_core::domain::{AgentId, AppId, Backup, BackupStore, InstanceId, Level};
+use platformd_core::domain::{AgentId, AppId, Backup, BackupStore, InstanceId};
 use platformd_core::protocol::volume_jobs::{StoreSurvey, VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{AgentRow, ClusterState};
 use platformd_master::agent_client::unexpected_output;
@@ -43,20 +43,16 @@ const SHARED_STORE_WARNING: &str = "the store has backups of another cluster, or
     If that cluster still runs, pass --read-only or another path; if this one replaces it, --adopt lets them expire";
 
 fn no_agent() -> ApiError {
-    ApiError::new(
-        StatusCode::CONFLICT,
-        "No agent of this release is connected, and agents run restic; add one",
-    )
+    ApiError::new(StatusCode::CONFLICT, "No agent is connected, and agents run restic; add one")
 }
 
 /// Prefers an agent that answers to one that does not count as unreachable yet.
-fn reading_agent(context: &Context, state: &ClusterState, level: Level) -> Result<AgentId, ApiError> {
+fn reading_agent(context: &Context, state: &ClusterState) -> Result<AgentId, ApiError> {
     let ineligible = context.ineligible_agents(state);
-    let agents = state.store_agents().into_iter().filter(|row| row.info.level >= level);
+    let agents = state.store_agents().into_iter();
     let best = agents.min_by_key(|row| {
         let lacks_restic = row.machine.as_ref().is_some_and(|it| it.lacks_restic);
-        // An agent of 0.3.0 does not report the tags of backups.
-        (lacks_restic, ineligible.contains_key(&row.info.id), row.info.level < Level::V0_4)
+        (lacks_restic, ineligible.contains_key(&row.info.id))
     });
     best.map(|row| row.info.id.clone()).ok_or_else(no_agent)
 }
@@ -66,7 +62,7 @@ async fn survey(
     state: &ClusterState,
     store: BackupStore,
 ) -> Result<StoreSurvey, ApiError> {
-    let agent = reading_agent(context, state, Level::V0_4)?;
+    let agent = reading_agent(context, state)?;
     match context.agents().run_briefly(&agent, VolumeJob::Survey { store }, OPEN_TIMEOUT).await {
         Ok(VolumeJobOutput::Surveyed(survey)) => Ok(survey),
         Ok(_) => Err(ApiError::new(StatusCode::CONFLICT, unexpected_output().message)),
@@ -249,7 +245,7 @@ pub(super) async fn list(State(context): State<Context>, query: Query) -> Result
     let state = context.service.state_for_volume_jobs().await?;
     context.service.backup_store(&state)?;
     let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
-    let agent = reading_agent(&context, &state, Level::V0_3)?;
+    let agent = reading_agent(&context, &state)?;
     let backups = list_on(&context, &state, &agent, volume_owner(&state, app)).await?;
     Ok(Json(BackupList { backups: backups.iter().map(|it| BackupInfo::listed(&state, it)).collect() }))
 }

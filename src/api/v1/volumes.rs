@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -20,11 +20,9 @@ use crate::wire::decode::parse_body;
 use platformd_base::env::{blocking, random_uuid};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
 use platformd_core::domain::validate::project::{DIRECTORY_RULE, is_directory_name};
-use platformd_core::domain::{AgentInfo, AppId, InstanceId, Level};
+use platformd_core::domain::{AppId, InstanceId};
 use platformd_core::state::ClusterState;
-use platformd_master::service::{
-    RestoreMode, ServiceError, check_restore, find_volume, restore_agent, volume_agent,
-};
+use platformd_master::service::{RestoreMode, check_restore, find_volume, restore_agent, volume_agent};
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -66,7 +64,7 @@ pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result
     let app = query.get("app").map(parse_app).transpose()?;
     let view = context.read(query.is_stale()).await?;
     let work = move || {
-        let project = app.as_ref().filter(|app| view.level() >= Level::V0_4 && !view.apps.contains(*app));
+        let project = app.as_ref().filter(|app| !view.apps.contains(*app));
         let directories = project.map(|project| view.directories_of_project(project));
         let mut list = VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
         let usage = super::machines::of_agents(&context);
@@ -118,8 +116,7 @@ pub(crate) async fn export(
     let agent = Arc::clone(&volume_agent(&view, &volume.agent)?.info);
     drop(view);
     let path = agent_path(&volume.instance);
-    let archive =
-        agent_client::request(&context, &agent, Method::GET, &path, &HeaderMap::new(), None).await?;
+    let archive = agent_client::request(&context, &agent, Method::GET, &path, None).await?;
     let mut response = logs::continuing(Body::new(archive.into_body()).into_data_stream(), permit);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(TAR));
     Ok(response)
@@ -128,24 +125,12 @@ pub(crate) async fn export(
 /// Finds what would fail the import of one directory only after its upload.
 fn check_directory(
     state: &ClusterState,
-    agent: &AgentInfo,
     app: &AppId,
     directory: &str,
     mode: &RestoreMode,
 ) -> Result<(), ApiError> {
     if !is_directory_name(directory) {
         return Err(bad_request(format!("The directory {DIRECTORY_RULE}")));
-    }
-    // An older agent would ignore the parameter.
-    if agent.level < Level::V0_4 {
-        let message = format!(
-            "Agent {} is too old to import one directory; upgrade it to the masters' version",
-            agent.hostname
-        );
-        return Err(ApiError::new(StatusCode::CONFLICT, message));
-    }
-    if state.level() < Level::V0_4 {
-        return Err(ServiceError::NeedsLevel(Level::V0_4).into());
     }
     if *mode == RestoreMode::Directories
         && let Some(present) = state.project_volumes.get(app)
@@ -177,7 +162,7 @@ pub(crate) async fn import(
     check_restore(&view, &agent, &app, &mode)?;
     let agent = Arc::clone(&volume_agent(&view, &agent)?.info);
     if let Some(directory) = directory {
-        check_directory(&view, &agent, &app, directory, &mode)?;
+        check_directory(&view, &app, directory, &mode)?;
     }
     drop(view);
     if query.flag("dryRun", false) {

@@ -11,7 +11,7 @@ pub const TAR: &str = "application/x-tar";
 pub struct VolumeList {
     pub volumes: Vec<VolumeInfo>,
     pub volumes_omitted: usize,
-    /// Only if the request names a project, and the cluster can record them.
+    /// Only if the request names a project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directories: Option<ProjectDirectories>,
 }

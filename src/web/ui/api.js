@@ -67,7 +67,7 @@ export async function get(path) {
   return answer;
 }
 
-/** Like `get`, but undefined for what does not exist, such as a route that an older master lacks. */
+/** Like `get`, but undefined for what does not exist. */
 export const getOptional = (path) => get(path).catch((error) => { if (error.status !== 404) throw error; });
 
 /**

@@ -41,13 +41,6 @@ const SLOW_PARTS = { '/v1/datacenters': [({ datacenters }) => ({ datacenters }),
   '/v1/usage/machines': [({ machines }) => ({ machines: new Map(machines.flatMap((it) => it.agents.map((id) => [id, it]))) }), CHECK_EVERY_MS],
   '/v1/resilience': [(resilience) => ({ resilience }), 60_000] };
 
-/** An older master does not have everything. */
-const getPart = (path) => get(path).catch((error) => {
-  if (error.status === 404 && path.startsWith('/v1/deployments')) return { deployments: [] };
-  if (error.status === 404 && path === '/v1/apps') return { apps: [] };
-  throw error;
-});
-
 let shown = null, isDue = true;
 
 /** Returns whether anything may have changed. */
@@ -57,7 +50,7 @@ async function load() {
   // Its tag changes with every change of the replicated state.
   if (!isDue && cluster.isLoaded && await instances === shown) return false;
   isDue = false;
-  const [placed, apps, summaries, queue, agents, status, running, ended] = await Promise.all([instances, ...others.map(getPart)]);
+  const [placed, apps, summaries, queue, agents, status, running, ended] = await Promise.all([instances, ...others.map((path) => get(path))]);
   const counts = placed.apps.map(() => ({}));
   const placements = placed.instances.map(([app, agent, state]) => {
     const name = placed.states[state];

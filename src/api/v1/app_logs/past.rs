@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method};
+use axum::http::Method;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -15,10 +15,9 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::v1::agent_client::{self, AGENTS_ASKED_MAX};
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{AgentInfo, AppId, Level, Sorting as _, TaskId, Timestamp};
+use platformd_core::domain::{AgentInfo, AppId, Sorting as _, TaskId, Timestamp};
 use platformd_core::protocol::logs::NO_SUBJECT;
 use platformd_core::state::{AgentAvailability, AgentRow};
-use platformd_master::agent_client::AgentError;
 
 /// Agents that are named in notes.
 const NOTES_MAX: usize = 5;
@@ -79,11 +78,7 @@ async fn ask(
     if row.availability != AgentAvailability::Registered {
         return Err(ApiError::missing(format!("Agent {hostname} is unreachable")));
     }
-    if row.info.level < Level::V0_4 {
-        return Err(AgentError::Outdated { hostname }.into());
-    }
-    let response =
-        agent_client::request(context, &row.info, Method::GET, request, &HeaderMap::new(), None).await?;
+    let response = agent_client::request(context, &row.info, Method::GET, request, None).await?;
     let lines = lines(Body::new(response.into_body()).into_data_stream()).filter_map(move |line| {
         ready(match line {
             Ok(line) => parse(line),

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{AppId, Level, PortProtocol, RunSpec, validate};
+use platformd_core::domain::{AppId, PortProtocol, RunSpec, validate};
 use platformd_core::endpoints::{Ingresses, PortConflict, RoutingTable};
 use platformd_core::state::ClusterState;
 use platformd_master::service::status::{by_port, closed_port_note, summarize_hostnames};
@@ -81,15 +81,13 @@ pub(super) fn host_notes(context: &Context, state: &ClusterState, app: &AppId) -
         ))
     });
     let notes = hosts.take(NOTES_MAX).chain(invalid.take(NOTES_MAX)).chain(udp.take(NOTES_MAX));
-    notes.chain(passwords.take(NOTES_MAX)).chain(marathon_lb_notes(state, spec, &ingresses)).collect()
+    notes.chain(passwords.take(NOTES_MAX)).chain(marathon_lb_notes(spec, &ingresses)).collect()
 }
 
-fn marathon_lb_notes(state: &ClusterState, spec: &RunSpec, ingresses: &Ingresses) -> Vec<String> {
+fn marathon_lb_notes(spec: &RunSpec, ingresses: &Ingresses) -> Vec<String> {
     let labels = spec.marathon_lb_labels().collect::<Vec<_>>().join(", ");
-    let is_served = |index: &usize| {
-        state.level() >= Level::INGRESS
-            && spec.marathon_lb_group(*index).is_some_and(|it| ingresses.serves_group(it))
-    };
+    let is_served =
+        |index: &usize| spec.marathon_lb_group(*index).is_some_and(|it| ingresses.serves_group(it));
     let in_groups =
         spec.ports().map(|port| port.index).filter(|index| spec.marathon_lb_group(*index).is_some());
     let (served, left): (Vec<usize>, Vec<usize>) = in_groups.partition(is_served);
