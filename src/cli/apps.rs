@@ -9,7 +9,7 @@ use super::client::http::{self, MasterClient, encode_segment, get_optional};
 use super::client::json::Json;
 pub(crate) use super::client::marathon::api_path;
 use super::client::marathon::{App, Apps, OneApp, SHORT_ID_CHARS, Versions};
-use super::{ExitError, exit_code, old_masters};
+use super::{ExitError, exit_code};
 use platformd_core::api_types::apps::{AppSummaries, AppSummary};
 use platformd_core::api_types::deployments::Deployment;
 use platformd_core::api_types::error::ErrorCode;
@@ -117,7 +117,10 @@ pub(super) async fn with_summaries(
     let mut by_id: BTreeMap<String, AppSummary> =
         list.apps.into_iter().map(|it| (it.id.clone(), it)).collect();
     let add_summary = |app: App| AppWithSummary {
-        summary: by_id.remove(&app.id).unwrap_or_else(|| old_masters::summary(&app)),
+        // The app may have been deleted meanwhile.
+        summary: by_id
+            .remove(&app.id)
+            .unwrap_or_else(|| AppSummary { id: app.id.clone(), ..AppSummary::default() }),
         app,
     };
     Ok(apps.into_iter().map(add_summary).collect())

@@ -3,6 +3,7 @@
 pub mod contexts;
 pub mod http;
 pub mod json;
+pub(super) mod level;
 pub(super) mod marathon;
 pub(super) mod master_address;
 pub(super) mod master_client;

@@ -10,12 +10,12 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::client::http::{MasterClient, PROGRESS_PATH, send};
+use super::client::http::{MasterClient, PROGRESS_PATH, send_request};
 use super::client::json::Json;
 use super::output::explain::further_counts;
 use super::output::failure::{describe_failure, failure_details};
 use super::output::screen::{Progress, Screen};
-use super::{ExitError, FollowFlags, exit_code, old_masters};
+use super::{ExitError, FollowFlags, exit_code};
 use crate::images::describe_pull;
 use crate::output::{now, print};
 use platformd_core::api_types::app_data::AppDataInfo;
@@ -132,10 +132,7 @@ async fn read(
         after,
         wait_millis: Some(wait_millis),
     };
-    match send(master, Method::POST, PROGRESS_PATH, Some(Json::of(&request))).await?.into_optional(master)? {
-        Some(progress) => Ok(progress),
-        None => old_masters::progress(master, &request).await,
-    }
+    send_request(master, Method::POST, PROGRESS_PATH, Some(Json::of(&request))).await
 }
 
 async fn follow_all(

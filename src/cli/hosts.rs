@@ -8,7 +8,7 @@ use platformd_core::endpoints::HostList;
 const LINES_MAX: usize = 10;
 
 /// A line for each host name that a label sets, and for one app also for the name that it has in `platformd dev`. Empty
-/// if the master is too old for host names.
+/// if the request fails.
 pub(crate) async fn host_lines(master: &MasterClient, app: Option<&AppId>) -> Vec<String> {
     let path = app.map_or_else(|| "/v1/hosts".to_owned(), |app| format!("/v1/hosts?app={app}"));
     let HostList { mut hosts } = get::<HostList>(master, &path).await.unwrap_or_default();

@@ -14,7 +14,7 @@ const SHORT_DIGEST_CHARS: usize = 12;
 pub(crate) struct Images(pub(crate) ImageList);
 
 impl Images {
-    /// Empty if the request fails, since masters of version 0.1 do not have the route.
+    /// Empty if the request fails.
     pub(crate) async fn get(master: &MasterClient, app: &AppId) -> Self {
         Self(get(master, &format!("/v1/images?app={app}")).await.unwrap_or_default())
     }

@@ -23,7 +23,6 @@ mod groups;
 mod hosts;
 mod images;
 mod local_images;
-mod old_masters;
 pub mod output;
 pub mod program;
 

@@ -14,10 +14,9 @@ use self::archive::SavedImage;
 use self::builder::Builder;
 use self::engine::Engine;
 pub(crate) use self::trees::push_tree;
-use crate::client::http::{MasterClient, get, get_optional};
+use crate::client::http::{MasterClient, get};
 use crate::compose::convert::{Build, id_segment};
 use crate::documents::print_warnings;
-use crate::old_masters::needs_upgrade;
 use crate::output::print_note;
 use crate::{ExitError, exit_code};
 use platformd_core::api_types::access::Identity;
@@ -34,8 +33,7 @@ pub(crate) async fn push(
         let text = format!("{image:?} is not the name of an image; 'docker images' lists yours");
         return Err(ExitError::new(exit_code::USAGE, text));
     };
-    let identity: Option<Identity> = get_optional(master, "/v1/whoami").await?;
-    let scope = identity.ok_or_else(|| needs_upgrade(master, push::FEATURE))?.scope;
+    let Identity { scope, .. } = get(master, "/v1/whoami").await?;
     let default_path = || {
         let group = scope.map(String::from).unwrap_or_default();
         let last = id_segment(name.repository.rsplit('/').next().unwrap_or_default());

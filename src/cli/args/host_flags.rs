@@ -70,8 +70,8 @@ impl HostFlags {
         labels.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 
-    /// Whether they ask for anything that a master may be too old for.
-    pub(crate) fn adds_labels(&self) -> bool {
+    /// Whether they set a label of a port.
+    fn adds_labels(&self) -> bool {
         self.private == Some(true) || self.first_port_labels().any(|(_, value)| !value.is_empty())
     }
 

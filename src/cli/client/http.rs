@@ -39,7 +39,8 @@ pub(crate) const PROGRESS_PATH: &str = "/v1/progress";
 
 const PASSWORD_ADVICE: &str = " On a master, 'status', 'ps', 'agents list' and 'logs' use its password if you run them with \
                                sudo. Otherwise pass --http-credentials with /etc/platformd/credentials of a master.";
-const OLDER_MASTER_ADVICE: &str = "; the masters may be older than this command; upgrade them";
+pub(super) const UPGRADE_ADVICE: &str =
+    "this command needs masters of 0.4.0 or later, so upgrade the masters first";
 
 pub struct Response {
     pub status: StatusCode,
@@ -75,9 +76,9 @@ impl Response {
             }
             status => {
                 let advice = match self.code {
-                    ErrorCode::TokenUnverifiable => PASSWORD_ADVICE,
-                    _ if self.lacks_route() => OLDER_MASTER_ADVICE,
-                    _ => "",
+                    ErrorCode::TokenUnverifiable => PASSWORD_ADVICE.to_owned(),
+                    _ if self.lacks_route() => format!("; {UPGRADE_ADVICE}"),
+                    _ => String::new(),
                 };
                 let message = error_message(&self.body);
                 let text = format!("master {} responded with {status}: {message}{advice}", master.url);
@@ -87,12 +88,7 @@ impl Response {
     }
 
     fn lacks_route(&self) -> bool {
-        // `a0f98b4` sends no codes.
-        let is_unknown_to_old_master =
-            self.status == StatusCode::NOT_FOUND && error_message(&self.body) == "URI not found";
-        self.code == ErrorCode::UnknownRoute
-            || self.status == StatusCode::METHOD_NOT_ALLOWED
-            || is_unknown_to_old_master
+        self.code == ErrorCode::UnknownRoute || self.status == StatusCode::METHOD_NOT_ALLOWED
     }
 
     /// The body of a successful response.
@@ -136,12 +132,17 @@ pub async fn get<T: DeserializeOwned>(master: &MasterClient, path: &str) -> Resu
     send_request(master, Method::GET, path, None).await
 }
 
-/// `None` for status 404.
+/// `None` if the object does not exist.
 pub(crate) async fn get_optional<T: DeserializeOwned>(
     master: &MasterClient,
     path: &str,
 ) -> Result<Option<T>, ExitError> {
-    send(master, Method::GET, path, None).await?.into_optional(master)
+    let response = send(master, Method::GET, path, None).await?;
+    // Below `/v2`, an unusual id can lead to an unknown route, too.
+    if response.lacks_route() && path.starts_with("/v1/") {
+        response.check(master)?;
+    }
+    response.into_optional(master)
 }
 
 /// Sends a request with an optional JSON body and decodes a successful response.
@@ -462,14 +463,13 @@ mod tests {
     #[test]
     fn suspects_older_master_only_if_route_is_missing() {
         let master = MasterClient::new("127.0.0.1:1".to_owned(), None, None).unwrap();
-        let has_advice = |status, message: &str| {
-            let body = serde_json::json!({"message": message}).to_string();
-            let error = Response::new(status, &HeaderMap::new(), body.as_bytes()).check(&master).unwrap_err();
-            error.message.contains("may be older")
+        let has_advice = |status, code| {
+            let response = Response { code, ..Response::new(status, &HeaderMap::new(), b"{}") };
+            response.check(&master).unwrap_err().message.contains(UPGRADE_ADVICE)
         };
-        assert!(has_advice(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
-        assert!(has_advice(StatusCode::NOT_FOUND, "URI not found"));
-        assert!(!has_advice(StatusCode::NOT_FOUND, "App '/web' does not exist"));
+        assert!(has_advice(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::default()));
+        assert!(has_advice(StatusCode::NOT_FOUND, ErrorCode::UnknownRoute));
+        assert!(!has_advice(StatusCode::NOT_FOUND, ErrorCode::default()));
     }
 
     #[test]

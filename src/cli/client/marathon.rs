@@ -47,7 +47,6 @@ pub(crate) struct App {
     /// Service ports, in the order of the definition.
     pub(crate) ports: Vec<u16>,
     pub(crate) health_checks: Vec<IgnoredAny>,
-    pub(crate) readiness_checks: Vec<IgnoredAny>,
     pub(crate) secrets: BTreeMap<String, IgnoredAny>,
     pub(crate) placement: Placement,
     pub(crate) upgrade_strategy: UpgradeStrategy,
@@ -98,7 +97,6 @@ struct Docker {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Volume {
-    persistent: Option<IgnoredAny>,
     kv: Option<String>,
 }
 
@@ -118,7 +116,6 @@ pub(crate) struct Placement {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct UpgradeStrategy {
-    pub(crate) min_ready_seconds: Option<u64>,
     pub(crate) on_key_change: Option<String>,
 }
 
@@ -154,11 +151,6 @@ impl App {
 
     pub(crate) fn running_deployment(&self) -> Option<&str> {
         self.deployments.first().map(|it| it.id.as_str())
-    }
-
-    /// Only for `old_masters`. Later ones say which data an app has.
-    pub(crate) fn has_persistent_volumes(&self) -> bool {
-        self.volumes().any(|volume| volume.persistent.is_some())
     }
 
     /// Whether a variable or a file has the value of this key.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::volumes::{name_volumes, purge};
-use crate::client::http::{MasterClient, get_optional};
+use crate::ExitError;
+use crate::client::http::{self, MasterClient, get_optional};
 use crate::client::marathon::{App, Completion};
 use crate::output::print_note;
 use crate::output::screen::confirm;
 use crate::output::table::count_of;
-use crate::{ExitError, old_masters};
 use platformd_core::api_types::app_data::{AppDataInfo, AppDataList};
 use platformd_core::api_types::volumes::VolumeInfo;
 use platformd_core::domain::{AppId, DataKind};
@@ -16,20 +16,19 @@ use platformd_core::domain::{AppId, DataKind};
 /// Maximum number of apps that get a warning.
 const WARNED_MAX: usize = 10;
 
-/// `None` if the master lacks the route.
-async fn get(master: &MasterClient, apps: BTreeSet<&str>) -> Result<Option<Vec<AppDataInfo>>, ExitError> {
+async fn get(master: &MasterClient, apps: BTreeSet<&str>) -> Result<Vec<AppDataInfo>, ExitError> {
     let path = match apps.first() {
-        None => return Ok(Some(Vec::new())),
+        None => return Ok(Vec::new()),
         Some(app) if apps.len() == 1 => format!("/v1/app-data?app={app}"),
         Some(_) => "/v1/app-data".to_owned(),
     };
-    let list: Option<AppDataList> = get_optional(master, &path).await?;
-    Ok(list.map(|list| list.apps.into_iter().filter(|it| apps.contains(it.app.as_str())).collect()))
+    let list: AppDataList = http::get(master, &path).await?;
+    Ok(list.apps.into_iter().filter(|it| apps.contains(it.app.as_str())).collect())
 }
 
 /// Empty if the master cannot say.
 pub(super) async fn of_ids(master: &MasterClient, apps: BTreeSet<&str>) -> Vec<AppDataInfo> {
-    get(master, apps).await.ok().flatten().unwrap_or_default()
+    get(master, apps).await.unwrap_or_default()
 }
 
 /// Those of `apps` that keep data in a volume. Empty if the master cannot say.
@@ -38,24 +37,20 @@ pub(crate) async fn with_volumes(master: &MasterClient, apps: BTreeSet<&str>) ->
     data.iter().filter(|it| it.kind.is_volume()).map(|it| it.app.to_string()).collect()
 }
 
-/// Fails with the oldest masters, which cannot list volumes.
 pub(super) async fn of_apps(
     master: &MasterClient,
     apps: &[(AppId, App)],
 ) -> Result<Vec<AppDataInfo>, ExitError> {
-    match get(master, apps.iter().map(|(id, _)| id.as_str()).collect()).await? {
-        Some(data) => Ok(data),
-        None => old_masters::data_of_apps(master, apps).await,
-    }
+    get(master, apps.iter().map(|(id, _)| id.as_str()).collect()).await
 }
 
+/// Empty if the agent does not exist.
+///
 /// # Errors
-/// If a request fails.
+/// If the request fails.
 pub async fn on_agent(master: &MasterClient, agent: &str) -> Result<Vec<AppDataInfo>, ExitError> {
-    match get_optional::<AppDataList>(master, &format!("/v1/app-data?agent={agent}")).await? {
-        Some(list) => Ok(list.apps),
-        None => old_masters::data_on_agent(master, agent).await,
-    }
+    let list: Option<AppDataList> = get_optional(master, &format!("/v1/app-data?agent={agent}")).await?;
+    Ok(list.map(|list| list.apps).unwrap_or_default())
 }
 
 fn warn(data: &[AppDataInfo], warning: impl Fn(&AppDataInfo) -> Option<String>) {
@@ -132,20 +127,10 @@ pub(super) fn announce_scaling(data: &[AppDataInfo], instances: u32) -> bool {
 /// volume, and those to purge afterwards.
 pub(super) async fn announce_deletion(
     master: &MasterClient,
-    data: Result<Vec<AppDataInfo>, ExitError>,
+    data: Vec<AppDataInfo>,
     deleted_projects: &BTreeSet<AppId>,
     is_purge: bool,
 ) -> Result<(bool, Vec<VolumeInfo>), ExitError> {
-    let data = match data {
-        Ok(data) => data,
-        Err(error) if is_purge => return Err(error),
-        Err(_) => {
-            print_note(
-                "cannot list the persistent volumes; older masters delete them with their app, at once",
-            );
-            return Ok((true, Vec::new()));
-        }
-    };
     let has_volume = data.iter().any(|it| !it.volumes.is_empty());
     warn(&data, |it| Some(format!("the data in {} stays on its host", it.host_paths.first()?)));
     let (shared, own): (Vec<_>, Vec<_>) = data.into_iter().partition(|it| it.kind == DataKind::ProjectVolume);

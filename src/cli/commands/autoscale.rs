@@ -94,8 +94,11 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
         Some(app) => send(master, Method::GET, &format!("/v1/autoscaling?app={app}"), None).await?,
         None => send(master, Method::GET, "/v1/autoscaling", None).await?,
     };
-    if response.status == StatusCode::NOT_FOUND {
-        return Err(not_found(master, app.as_ref()).await);
+    if let Some(app) = &app
+        && response.status == StatusCode::NOT_FOUND
+    {
+        // Its error suggests similar names.
+        apps::find(master, app).await?;
     }
     if flags.output == OutputFormat::Json {
         return response.into_result::<Json>(master)?.print();
@@ -116,7 +119,7 @@ fn check_flags(policy: &AutoscalePolicy) -> Result<(), ExitError> {
     Err(ExitError::new(exit_code::USAGE, format!("{flag} {}", violation.message)))
 }
 
-/// A line for `platformd status APP`. Empty if the app is not autoscaled, or the master is too old.
+/// A line for `platformd status APP`. Empty if the app is not autoscaled, or the request fails.
 pub(super) async fn status_line(master: &MasterClient, app: &AppId) -> String {
     let AutoscaledApps { apps } =
         get(master, &format!("/v1/autoscaling?app={app}")).await.unwrap_or_default();
@@ -124,14 +127,4 @@ pub(super) async fn status_line(master: &MasterClient, app: &AppId) -> String {
         format!("\nAutoscaling:  {}; {}\n", AutoscalePolicy::from(it.policy), escape_line(&it.message))
     };
     apps.first().map(line).unwrap_or_default()
-}
-
-/// Either the app or the route does not exist.
-async fn not_found(master: &MasterClient, app: Option<&AppId>) -> ExitError {
-    if let Some(app) = app
-        && let Err(error) = apps::find(master, app).await
-    {
-        return error;
-    }
-    ExitError::new(exit_code::FAILED, "the leader is too old for autoscaling; upgrade the masters")
 }

@@ -29,7 +29,7 @@ pub(crate) async fn run(BrakeCommand::Release { master, force }: BrakeCommand) -
     print(&format!("Released the brake.\n{}", lines.collect::<String>()))
 }
 
-/// `None` if the brake is off, or the master is too old to have the route.
+/// `None` if the brake is off, or the request fails.
 pub(crate) async fn get(master: &MasterClient) -> Option<BrakeStatus> {
     http::get::<CurrentBrake>(master, "/v1/brake").await.ok()?.brake
 }

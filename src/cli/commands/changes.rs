@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hyper::Method;
 
 use super::logs::{self, Source};
-use super::{app_data, ps, releases, volumes};
+use super::{app_data, ps, volumes};
 use crate::apps::{self, api_path, not_found, parse_name};
 use crate::client::http::{MasterClient, get_optional, send, send_change};
 use crate::client::json::Json;
@@ -204,8 +204,8 @@ pub(crate) async fn delete(
     let targets = find_each(master, names).await?;
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
     let all_apps = targets.all_apps();
-    let data = app_data::of_apps(master, &all_apps).await;
-    let mut interruption = app_data::interruption(&all_apps, data.as_deref().unwrap_or_default());
+    let data = app_data::of_apps(master, &all_apps).await?;
+    let mut interruption = app_data::interruption(&all_apps, &data);
     if let Some(text) = &mut interruption
         && app_data::running_migration(&targets.apps).is_some()
     {
@@ -214,7 +214,7 @@ pub(crate) async fn delete(
     let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
     volumes::announce_unpurged(master, &to_purge).await?;
-    let secrets = group::compose_secrets(master, &projects).await?;
+    group::announce_secrets(master, &projects).await?;
     master.announce();
     if !is_confirmed {
         let question = targets.question("Delete", names, has_data);
@@ -222,13 +222,11 @@ pub(crate) async fn delete(
     }
     let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
-    let is_one_request = !targets.groups.is_empty() && releases::are_supported(master).await?;
     for group in &targets.groups {
-        changes.extend(group::delete(master, group, is_one_request).await?);
+        changes.extend(group::delete(master, group).await?);
     }
-    let secrets = if is_one_request { Ok(()) } else { group::delete_secrets(master, &secrets).await };
     volumes::purge_all(master, &to_purge).await?;
-    follow(master, &changes, follow_flags).await.and(secrets)
+    follow(master, &changes, follow_flags).await
 }
 
 /// What to ask on a terminal before an action that takes several apps, or data, out of service.

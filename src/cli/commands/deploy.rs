@@ -3,7 +3,6 @@
 mod cluster;
 mod images;
 mod logins;
-mod old_masters;
 pub(super) mod preview;
 mod project;
 mod published_ports;
@@ -18,13 +17,12 @@ pub use self::project::{LoadedProject, is_project};
 pub(super) use self::release::confirm_dangers;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
-use crate::compose::convert::only_gains_safeguards;
+use crate::client::level::check_level;
 use crate::compose::load::is_compose;
 use crate::documents::directory::Directory;
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
 use crate::follow::accepted::{locked, started_changes};
 use crate::follow::{Change, ChangeKind, follow};
-use crate::old_masters::needs_upgrade;
 use crate::output::print;
 use crate::{ExitError, FollowFlags, apps, exit_code};
 use platformd_core::api_types::apps::AppStatus;
@@ -126,17 +124,9 @@ pub(crate) async fn deploy(
     let (definitions, dry_run, prune) = (documents.values.clone(), *dry_run, *prune);
     let mut request =
         directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
+    check_level(master).await?;
     let confirmed = release::prepare(master, &mut request, flags, force).await?;
     let response = submit(master, request, force).await?;
-    if response.status == StatusCode::NOT_FOUND {
-        if !directory.is_empty() {
-            return Err(needs_upgrade(master, "directories"));
-        }
-        if dry_run || prune {
-            return Err(needs_upgrade(master, "--dry-run and --prune"));
-        }
-        return follow(master, &old_masters::deploy(master, &documents, force).await?, follow_flags).await;
-    }
     let mut warnings = warnings_in(&response.body);
     warnings.retain(|warning| !confirmed.contains(&warning.message));
     print_warnings(&directory.take_warnings(&mut warnings))?;
@@ -183,9 +173,7 @@ fn accepted_changes(
     }
     if let Some(preview) = preview {
         print(&preview::format(apps, preview, extras))?;
-        let is_same = preview.changes.is_empty()
-            || (preview.changes.iter().all(only_gains_safeguards) && is_project(&flags.files));
-        let differs = !is_same || extras.iter().any(|extra| extra.change.is_some());
+        let differs = !preview.changes.is_empty() || extras.iter().any(|extra| extra.change.is_some());
         return if flags.exit_code && differs {
             Err(ExitError::new(exit_code::DIFFERS, ""))
         } else {

@@ -67,7 +67,7 @@ pub fn parse_deadline(raw: &str) -> Result<Deadline, String> {
     }
 }
 
-/// Has only the fields that are set, since older masters refuse others.
+/// Has only the fields that are set.
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct DrainRequest {

@@ -81,7 +81,7 @@ pub(crate) async fn import(
         changes.extend(apps.iter().map(|app| Change { app: app.id.clone(), ..change.clone() }));
     }
     for pod in pods {
-        changes.push(put_pod(here, &pod.id, Value::Object(pod.definition.clone()), force, None).await?);
+        changes.push(put_pod(here, &pod.id, &Value::Object(pod.definition.clone()), force).await?);
     }
     follow(here, &changes, follow_flags).await?;
     plan.result()

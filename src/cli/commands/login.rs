@@ -10,7 +10,7 @@ use serde::Serialize;
 
 pub use self::trust::fetch_authority;
 use crate::client::contexts::{self, Contexts, Login};
-use crate::client::http::{MasterClient, get, send};
+use crate::client::http::{MasterClient, send};
 use crate::client::json::Json;
 use crate::client::master_address::{TOKEN_VARIABLE, authorization};
 use crate::client::master_client::Trust;
@@ -154,11 +154,6 @@ async fn verify(login: &Login) -> Result<String, ExitError> {
         match send(&master, Method::GET, "/v1/whoami", None).await {
             Ok(response) if response.status.is_server_error() => {
                 unavailable.extend(response.check(&master).err());
-            }
-            // Older masters lack the route.
-            Ok(response) if response.status == StatusCode::NOT_FOUND => {
-                get::<Json>(&master, "/v1/members").await?;
-                user.get_or_insert_default();
             }
             Ok(response) if response.status == StatusCode::UNAUTHORIZED && login.token.is_none() => {
                 let text =

@@ -126,7 +126,7 @@ async fn remove(master: &MasterClient, names: &[String]) -> Result<(), ExitError
     print(&format!("removed {}\n{}", names.join(", "), describe_size(voters)))
 }
 
-/// Returns once the leader finds no stored image that only the masters `ids` have. Leaders up to 0.3.0 do not look.
+/// Returns once the leader finds no stored image that only the masters `ids` have.
 ///
 /// # Errors
 /// If the copies take too long.

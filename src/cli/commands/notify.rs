@@ -3,9 +3,8 @@
 use hyper::{Method, Uri};
 
 use super::login::prompt;
-use crate::client::http::{MasterClient, encode_segment, get_optional, send_change, send_request};
+use crate::client::http::{MasterClient, encode_segment, get, send_change, send_request};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::terminal::escape_line;
@@ -95,7 +94,7 @@ fn path(name: &str) -> String {
 }
 
 async fn read(master: &MasterClient) -> Result<Json, ExitError> {
-    get_optional(master, PATH).await?.ok_or_else(|| needs_upgrade(master, "notify"))
+    get(master, PATH).await
 }
 
 async fn add(

@@ -3,9 +3,8 @@
 use hyper::Method;
 
 use crate::args::task_flags::{parse_cpus, parse_mem};
-use crate::client::http::{MasterClient, encode_segment, get_optional, send_request};
+use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::lists::mebibytes;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};
@@ -113,7 +112,7 @@ fn path(role: &str) -> String {
 }
 
 async fn read(master: &MasterClient) -> Result<Json, ExitError> {
-    get_optional(master, PATH).await?.ok_or_else(|| needs_upgrade(master, "quota"))
+    get(master, PATH).await
 }
 
 async fn set(

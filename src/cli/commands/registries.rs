@@ -3,9 +3,8 @@
 use hyper::Method;
 
 use super::login::prompt;
-use crate::client::http::{MasterClient, encode_segment, get_optional, send_change, send_request};
+use crate::client::http::{MasterClient, encode_segment, get, send_change, send_request};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print};
@@ -94,8 +93,7 @@ async fn log_in(master: &MasterClient, registry: &str, username: String) -> Resu
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json =
-        get_optional(master, PATH).await?.ok_or_else(|| needs_upgrade(master, "registry"))?;
+    let response: Json = get(master, PATH).await?;
     if format == OutputFormat::Json {
         return response.print();
     }

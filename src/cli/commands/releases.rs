@@ -1,19 +1,16 @@
 //! `platformd releases`, and what other commands say about releases.
 
-use serde::Deserialize;
-
 use crate::apps::{not_found, parse_name};
 use crate::client::http::{MasterClient, get, get_optional};
 use crate::client::json::Json;
 use crate::groups::{self, Named};
-use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table, join};
 use crate::output::terminal::escape_line;
 use crate::output::{now, print};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::projects::{ProjectInfo, ReleaseInfo, ReleaseResult};
-use platformd_core::domain::{AppId, Level};
+use platformd_core::domain::AppId;
 
 /// Maximum number of changed apps that a line names.
 const NAMED_MAX: usize = 10;
@@ -49,9 +46,6 @@ pub struct ReleasesFlags {
 
 pub(crate) async fn run(flags: ReleasesFlags) -> Result<(), ExitError> {
     let master = &flags.master.connect()?;
-    if !are_supported(master).await? {
-        return Err(needs_upgrade(master, "releases"));
-    }
     let id = match groups::resolve(master, &flags.project).await? {
         Named::Group(group) => group.id,
         Named::App(app) if crate::apps::exists(master, &app).await? => {
@@ -74,18 +68,7 @@ pub(crate) async fn run(flags: ReleasesFlags) -> Result<(), ExitError> {
     print(&format_table(&releases, COLUMNS, now(), flags.output, &Screen::stdout()))
 }
 
-/// Whether all masters know releases and `/v1/projects`.
-pub(crate) async fn are_supported(master: &MasterClient) -> Result<bool, ExitError> {
-    #[derive(Deserialize)]
-    struct StateIndex {
-        #[serde(default)]
-        level: Level,
-    }
-    let index: Option<StateIndex> = get_optional(master, "/v1/index").await?;
-    Ok(index.is_some_and(|index| index.level >= Level::V0_4))
-}
-
-/// Empty if the project does not exist, or the masters lack the route.
+/// Empty if the project does not exist.
 pub(crate) async fn read_project(master: &MasterClient, id: &AppId) -> Result<ProjectInfo, ExitError> {
     Ok(get_optional(master, &format!("/v1/projects{id}")).await?.unwrap_or_default())
 }

@@ -14,12 +14,10 @@ use super::releases;
 use crate::client::http::{MasterClient, error_message, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::App;
-use crate::definitions::{definition, replace, restore_pod};
 use crate::documents::print_warnings;
 use crate::follow::accepted::started_changes;
 use crate::follow::{Change, ChangeKind, Origin, follow, follow_as};
 use crate::groups::{self, Named};
-use crate::old_masters::needs_upgrade;
 use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, MasterAddress, apps, exit_code};
 use platformd_core::api_types::apps::AppStatus;
@@ -102,10 +100,6 @@ async fn roll_back_project(
     id: &AppId,
     flags: &RollbackFlags,
 ) -> Result<(), ExitError> {
-    if !releases::are_supported(master).await? {
-        print_note("the rollback of a whole group needs masters of 0.4.0");
-        return Err(apps::not_found(master, id).await);
-    }
     let to = flags.to.as_deref().map(str::parse).transpose().map_err(|_| {
         let text = format!("--to takes the number of a release; 'platformd releases {id}' lists them");
         ExitError::new(exit_code::USAGE, text)
@@ -169,50 +163,29 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
     let versions = apps::versions(master, &id).await?;
     let versions: Vec<&str> = versions.iter().map(String::as_str).collect();
     let of_release = version_in_release(master, &id, flags.to.as_deref()).await?;
-    let (version, definition) = match of_release.as_deref().or(flags.to.as_deref()) {
-        Some(version) if versions.contains(&version) => (version, definition(master, &id, version).await?),
+    let version = match of_release.as_deref().or(flags.to.as_deref()) {
+        Some(version) if versions.contains(&version) => version,
         Some(version) => {
             let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
             return Err(ExitError::new(exit_code::USAGE, text));
         }
         None => match find_rollback_target(master, &id, &app, &versions).await? {
-            RollbackTarget::Version(version, definition) => (version, definition),
+            RollbackTarget::Version(version) => version,
             RollbackTarget::AlreadyRolledBack { undone } => {
                 return follow_automatic(master, id, &app, undone, flags).await;
             }
         },
     };
-    let announce = || print(&format!("{id}: back to version {version}\n"));
-    if releases::are_supported(master).await? {
-        let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
-        let resource = format!("apps{id}");
-        // As in 0.3.0.
-        let invalid_code = if app.is_pod() { exit_code::USAGE } else { exit_code::FAILED };
-        review(post(master, &resource, request(true), invalid_code).await?, flags)?;
-        if flags.dry_run {
-            return Ok(());
-        }
-        let response = DeployResponse {
-            apps: vec![id.clone()],
-            ..post(master, &resource, request(false), invalid_code).await?
-        };
-        announce()?;
-        return follow_rollback(master, response, &flags.follow).await;
+    let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
+    let resource = format!("apps{id}");
+    let invalid_code = if app.is_pod() { exit_code::USAGE } else { exit_code::FAILED };
+    review(post(master, &resource, request(true), invalid_code).await?, flags)?;
+    if flags.dry_run {
+        return Ok(());
     }
-    let change = if flags.dry_run {
-        return Err(needs_upgrade(master, "rollback --dry-run"));
-    } else if app.is_pod() {
-        restore_pod(master, &id, version).await?
-    } else {
-        if !app.secrets.is_empty() {
-            print_note(
-                "until all masters have 0.4.0, a rollback may keep the current files and secret variables",
-            );
-        }
-        replace(master, &id, &app, &definition, true, Some(version)).await?
-    };
-    announce()?;
-    follow_as(master, &[change], &flags.follow, Origin::OwnRollback).await
+    let response = post(master, &resource, request(false), invalid_code).await?;
+    print(&format!("{id}: back to version {version}\n"))?;
+    follow_rollback(master, DeployResponse { apps: vec![id], ..response }, &flags.follow).await
 }
 
 /// `None` unless `to` is the number of a release that has the app.

@@ -8,11 +8,12 @@ use crate::apps::{find_with_summary, parse_name};
 use crate::args::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
 use crate::client::http::{MasterClient, send_change};
 use crate::client::json::Json;
+use crate::client::level::check_level;
 use crate::follow::accepted::accepted;
 use crate::follow::{ChangeKind, follow};
 use crate::output::screen::Screen;
 use crate::output::{now, print};
-use crate::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, local_images, old_masters};
+use crate::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, local_images};
 use platformd_core::api_types::error::ErrorCode;
 use platformd_core::domain::AppId;
 
@@ -22,7 +23,7 @@ pub(crate) async fn run(
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let (id, mut definition) = app_from_flags(flags)?;
-    old_masters::check_host_flags(master, &flags.hosts).await?;
+    check_level(master).await?;
     let image = definition.pointer_mut("/container/docker/image").filter(|_| flags.local_image);
     if let Some((image, local)) = image.zip(flags.image.as_ref()) {
         *image = json!(local_images::push(master, local, Some(id.clone())).await?);

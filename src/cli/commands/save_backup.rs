@@ -62,9 +62,6 @@ pub async fn run(flags: SaveFlags) -> Result<(), ExitError> {
 async fn download(master: &MasterClient, stale: bool) -> Result<Vec<u8>, ExitError> {
     let mut response = get_stream(master, if stale { "/v1/backup?stale=true" } else { "/v1/backup" }).await?;
     let status = response.status;
-    if status == hyper::StatusCode::NOT_FOUND {
-        return Err(not_saved(master, "it has no backups; check --url, or upgrade the masters"));
-    }
     if !status.is_success() {
         let advice = if status.is_server_error() && !stale { " (--stale needs no leader)" } else { "" };
         let error =

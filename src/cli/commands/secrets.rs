@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::client::http::{MasterClient, Response, send, send_bytes};
@@ -151,7 +150,7 @@ fn parse_name(text: &str) -> Result<String, ExitError> {
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json = decode(master, send(master, Method::GET, "/v1/secrets", None).await?)?;
+    let response: Json = send(master, Method::GET, "/v1/secrets", None).await?.into_result(master)?;
     if format == OutputFormat::Json {
         return response.print();
     }
@@ -209,7 +208,7 @@ async fn request_recovery_key(
 ) -> Result<Option<String>, ExitError> {
     let path = format!("/v1/recovery-key?replace={replace}&discardSecrets={discard_secrets}");
     let response = send_patiently(master, Method::POST, &path, Bytes::new()).await?;
-    Ok(decode::<NewRecoveryKey>(master, response)?.recovery_key)
+    Ok(response.into_result::<NewRecoveryKey>(master)?.recovery_key)
 }
 
 async fn send_patiently(
@@ -227,12 +226,6 @@ async fn send_patiently(
         }
         sleep(RETRY_INTERVAL).await;
     }
-}
-
-fn decode<T: DeserializeOwned>(master: &MasterClient, response: Response) -> Result<T, ExitError> {
-    let text =
-        format!("master {} or its leader stores no secrets; check --url, or upgrade the masters", master.url);
-    response.into_optional(master)?.ok_or_else(|| ExitError::new(exit_code::FAILED, text))
 }
 
 fn print_warnings(warnings: &[String]) {

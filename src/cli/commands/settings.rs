@@ -5,9 +5,8 @@ use std::path::Path;
 use hyper::Method;
 
 use crate::args::SecretArgument;
-use crate::client::http::{MasterClient, get_optional, send_change};
+use crate::client::http::{MasterClient, get, send_change};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, count_of, format_table};
 use crate::output::terminal::escape;
@@ -132,7 +131,7 @@ fn read_value(setting: Setting, argument: &str) -> Result<String, ExitError> {
 }
 
 async fn read(master: &MasterClient) -> Result<Json, ExitError> {
-    get_optional(master, PATH).await?.ok_or_else(|| needs_upgrade(master, "settings"))
+    get(master, PATH).await
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {

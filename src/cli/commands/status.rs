@@ -21,7 +21,6 @@ use crate::follow::describe_pause;
 use crate::groups::overview::{describe_projects, format_heading};
 use crate::groups::{self, Group, Named};
 use crate::images::{Images, describe_pull};
-use crate::old_masters::needs_upgrade;
 use crate::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
 use crate::output::screen::Screen;
 use crate::output::table::{count_of, format_table, join};
@@ -173,8 +172,7 @@ async fn print_definition(master: &MasterClient, name: Option<&str>) -> Result<(
     let id = groups::resolve_app(master, name.ok_or_else(missing)?).await?;
     let Some(list) = get_optional::<DefinitionList>(master, &format!("/v1/definitions?app={id}")).await?
     else {
-        apps::find(master, &id).await?;
-        return Err(needs_upgrade(master, "-o yaml"));
+        return Err(apps::not_found(master, &id).await);
     };
     list.definitions.iter().try_for_each(|definition| print(&yaml::format(definition)))
 }
@@ -266,7 +264,7 @@ fn format_cluster(
         lines.push(format!("Brake:        {}", brake::summary(brake)));
         problems.extend(brake.problems());
     }
-    // The leader lists these, too, unless there is none or it is of an earlier release.
+    // The leader lists these, too, unless there is none.
     problems.retain(|problem| !status.problems.contains(problem));
     let repeats_kill = |problem: &Problem| {
         problem.code == ProblemCode::AppRecovering

@@ -1,9 +1,8 @@
 //! `platformd images`: the images that the masters store, so that no registry is needed.
 
 use crate::apps::parse_name;
-use crate::client::http::{MasterClient, get_optional};
+use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print};
@@ -55,8 +54,7 @@ pub async fn run(command: ImagesCommand) -> Result<(), ExitError> {
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json =
-        get_optional(master, "/v1/images/stored").await?.ok_or_else(|| needs_upgrade(master, "images"))?;
+    let response: Json = get(master, "/v1/images/stored").await?;
     if format == OutputFormat::Json {
         return response.print();
     }

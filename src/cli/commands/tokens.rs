@@ -172,7 +172,7 @@ fn cells(token: &TokenInfo, now: Timestamp) -> [String; 7] {
     ]
 }
 
-/// A name for a job that the user has not named, in the scope of their token. Earlier releases do not report one.
+/// A name for a job that the user has not named, in the scope of their token.
 pub(crate) async fn new_job_name(master: &MasterClient) -> String {
     let identity = get::<Identity>(master, "/v1/whoami").await;
     let prefix = identity.ok().and_then(|identity| identity.scope).map(|scope| scope.job_prefix());

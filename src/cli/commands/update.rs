@@ -7,9 +7,10 @@ use crate::apps::{self, parse_name};
 use crate::args::task_flags::{add_secrets, command_field, ports, variables};
 use crate::client::http::MasterClient;
 use crate::client::json::Json;
+use crate::client::level::check_level;
 use crate::definitions::{definition, replace};
 use crate::follow::follow;
-use crate::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, local_images, old_masters};
+use crate::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, local_images};
 
 pub(crate) async fn update(
     master: &MasterClient,
@@ -23,6 +24,7 @@ pub(crate) async fn update(
         let text = "nothing to change; pass --image, --port, --host, --private, --env, --env-key, --secret, --cpus, --mem, another flag of --help, or a command after '--'";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
+    check_level(master).await?;
     let mut image = flags.image.clone();
     if let Some(local) = &flags.local_image {
         // A misspelt app fails before the upload. Its definition is read afterwards, since it may change meanwhile.
@@ -32,10 +34,9 @@ pub(crate) async fn update(
     let app = apps::find(master, &id).await?;
     let mut definition: Value = definition(master, &id, &app.version).await?.decode(master)?;
     change(&mut definition, &UpdateFlags { image, ..flags.clone() })?;
-    old_masters::check_host_flags(master, &flags.hosts).await?;
     let locks: Vec<String> = app.deployments.iter().map(|it| it.id.clone()).collect();
     let force = force || is_stuck(master, &locks, std::slice::from_ref(&id)).await;
-    let change = replace(master, &id, &app, &Json::of(&definition), force, None).await?;
+    let change = replace(master, &id, &app, &Json::of(&definition), force).await?;
     follow(master, &[change], follow_flags).await
 }
 

@@ -307,7 +307,7 @@ pub(super) fn name_volumes(volumes: &[VolumeInfo]) -> String {
     format!("{} {}", if volumes.len() == 1 { "volume" } else { "volumes" }, names.join(", "))
 }
 
-/// All volumes; none if the master is too old to list them.
+/// All volumes; none if the request fails.
 pub(crate) async fn all(master: &MasterClient) -> Vec<VolumeInfo> {
     get::<VolumeList>(master, None).await.map(|list| list.volumes).unwrap_or_default()
 }
@@ -331,9 +331,7 @@ pub(crate) async fn announce_project_deletion(
 ) -> Result<Vec<VolumeInfo>, ExitError> {
     let mut volumes = Vec::new();
     for project in projects {
-        // Older masters lack the route, and have no projects.
-        let list = http::get_optional::<VolumeList>(master, &format!("/v1/volumes?app={project}")).await?;
-        volumes.extend(list.unwrap_or_default().volumes);
+        volumes.extend(http::get::<VolumeList>(master, &format!("/v1/volumes?app={project}")).await?.volumes);
     }
     volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
     if volumes.is_empty() {

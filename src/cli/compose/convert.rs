@@ -35,7 +35,6 @@ use self::draft::Draft;
 use self::field::Field;
 use self::files::{FileError, Tree};
 pub use self::ports::PublishedPort;
-pub use self::safeguards::only_gains_safeguards;
 use super::SECRETS_GROUP;
 use super::problems::{Place, Problems};
 use super::project::Project;
@@ -53,7 +52,6 @@ const EXTENSION: &str = "x-platformd";
 const SERVICES_MAX: usize = 256;
 /// Source: the limit of `POST /v1/definitions`.
 const SECRETS_MAX: usize = 4_096;
-const SECRETS_BEFORE_0_4_MAX: usize = 256;
 
 const TOP_KEYS: &str = "configs include models name networks secrets services version volumes x-platformd";
 
@@ -102,12 +100,6 @@ pub struct Cluster {
     /// TCP ports that platformd or sshd needs on some machine.
     pub reserved_ports: Vec<u16>,
     pub directories: ProjectDirectories,
-    /// Whether the masters know `keep` and `directories` of a request, which came with 0.4.0.
-    pub can_record_directories: bool,
-    /// Whether the masters know the options of upgrades that came with 0.4.0. `None` without a cluster.
-    pub has_safeguards: Option<bool>,
-    /// What has yet to be upgraded to 0.4.0. Until then, keys and mounts keep the meaning that they had in 0.3.0.
-    pub outdated: Option<String>,
     pub has_memory_quota: bool,
     /// The host name of each agent, which is often an address, and the name of its machine.
     pub machines: BTreeMap<String, String>,
@@ -284,13 +276,11 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         converted.secrets.append(&mut app.secrets);
         converted.services.push(app.finish(ports));
     }
-    safeguards::add(whole, &mut converted.services, inputs.cluster);
+    safeguards::add(whole, &mut converted.services);
     converted.trees = shared.trees;
-    let secrets_max =
-        if inputs.cluster.has_safeguards == Some(false) { SECRETS_BEFORE_0_4_MAX } else { SECRETS_MAX };
-    if converted.secrets.len() > secrets_max {
+    if converted.secrets.len() > SECRETS_MAX {
         whole.error(format!(
-            "their secret variables and mounted files make {} secrets; use at most {secrets_max}, or split the project",
+            "their secret variables and mounted files make {} secrets; use at most {SECRETS_MAX}, or split the project",
             converted.secrets.len()
         ));
     }

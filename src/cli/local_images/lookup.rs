@@ -60,7 +60,7 @@ impl Inspection {
         config.layers == self.root_fs.layers && stored == Some(self.settings.clone().normalized())
     }
 
-    /// The result has no layers. Errors, such as that of masters before 0.4.0, only cost the export.
+    /// The result has no layers. Errors only cost the export.
     pub(super) async fn find_stored(&self, master: &MasterClient, app: &AppId) -> Option<SavedImage> {
         let layers: Vec<String> = self.root_fs.layers.iter().map(Digest::to_string).collect();
         // Without a digest, only those who may deploy this app are trusted: another scope could store a configuration

@@ -9,21 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::StreamBody;
+use hyper::Method;
 use hyper::body::Frame;
-use hyper::{Method, StatusCode};
 use tokio::time::{Instant, sleep};
 
 use super::archive::{SavedImage, Section};
 use crate::client::http::{MasterClient, Response, send_body, send_change};
 use crate::client::json::Json;
-use crate::old_masters::needs_upgrade;
 use crate::output::print_note;
 use crate::{ExitError, exit_code};
 use platformd_base::env;
 use platformd_core::api_types::images::{PushRequest, PushResponse};
 use platformd_core::domain::{AppId, Digest, format_size};
-
-pub(super) const FEATURE: &str = "images without a registry";
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How often the missing layers are uploaded. A new leader lacks those that only the old one had.
@@ -120,11 +117,7 @@ async fn announce(
     upload_bytes: u64,
 ) -> Result<PushResponse, ExitError> {
     let request = PushRequest { app: app.to_string(), config: image.config_text.clone(), upload_bytes };
-    let response = send_change(master, Method::POST, "/v1/images", Some(Json::of(&request))).await?;
-    if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&response.status) {
-        return Err(needs_upgrade(master, FEATURE));
-    }
-    response.into_result(master)
+    send_change(master, Method::POST, "/v1/images", Some(Json::of(&request))).await?.into_result(master)
 }
 
 async fn upload(

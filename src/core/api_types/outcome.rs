@@ -1,7 +1,6 @@
 //! Decides whether a change of an app has taken effect.
 //!
-//! The rule is a function of [`Facts`]. Masters take them from the state. The command line collects them itself only from
-//! masters that are too old for that.
+//! The rule is a function of [`Facts`]. Masters take them from the state.
 
 use std::time::Duration;
 

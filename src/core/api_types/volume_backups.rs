@@ -17,7 +17,6 @@ pub struct BackupTargetRequest {
     pub schedule: Option<String>,
     pub timezone: Option<String>,
     pub keep: Option<String>,
-    /// Left out like the next ones, since earlier masters refuse them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]

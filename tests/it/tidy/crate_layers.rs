@@ -39,7 +39,7 @@ const CLI_LAYERS: &[&[&str]] = &[
         "UpdateFlags",
     ],
     &["compose", "hosts", "images"],
-    &["documents", "old_masters"],
+    &["documents"],
     &["apps", "local_images"],
     &["follow", "groups"],
     &["definitions"],

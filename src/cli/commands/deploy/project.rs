@@ -17,9 +17,8 @@ use crate::compose::project::{Project, Selection};
 use crate::documents::directory::Directory;
 use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
-use crate::old_masters::needs_upgrade;
+use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
-use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code, local_images};
 use platformd_base::env::text;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
@@ -148,11 +147,6 @@ impl LoadedProject {
             Ok(cluster) => Cluster { api_ports, ..cluster },
             Err(error) => return self.check_files().and(Err(error)),
         };
-        if let Some(outdated) = &cluster.outdated {
-            print_note(&format!(
-                "until {outdated} 0.4.0, restart, depends_on, container_name and relative mounts mean what they did in 0.3.0"
-            ));
-        }
         let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags, &BTreeMap::new());
         report(&problems)?;
         self.check_omitted(master, &converted, &cluster, force)?;
@@ -182,12 +176,9 @@ impl LoadedProject {
         for tree in converted.trees.values().filter(|_| !flags.dry_run) {
             local_images::push_tree(master, tree).await?;
         }
-        let mut request = self.directory.add_to(self.request(&converted, &cluster)?);
+        let mut request = self.directory.add_to(self.request(&converted));
         let confirmed = super::release::prepare(master, &mut request, flags, force).await?;
         let response = submit(master, request, force).await?;
-        if response.status == StatusCode::NOT_FOUND {
-            return Err(needs_upgrade(master, "Compose files"));
-        }
         let response = self.read_response(master, response, &converted).await?;
         let Some(changes) = accepted_changes(response, flags, &confirmed)? else { return Ok(None) };
         let after = cluster::apps(master, &self.group).await.unwrap_or_default();
@@ -196,21 +187,14 @@ impl LoadedProject {
         Ok(Some(StartedProject { converted, changes, changed: changed.collect() }))
     }
 
-    fn request(&self, converted: &Converted, cluster: &Cluster) -> Result<DeployRequest, ExitError> {
+    fn request(&self, converted: &Converted) -> DeployRequest {
         let DeployFlags { dry_run, prune, .. } = self.flags;
-        let mut request = DeployRequest { dry_run, prune, ..converted.request() };
-        if cluster.can_record_directories {
-            request.keep.clone_from(&converted.disabled);
-            if !converted.directories.is_empty() {
-                request.directories.insert(self.group.clone(), converted.directories.clone());
-            }
-        } else if let Some(app) = converted.disabled.first().filter(|_| prune) {
-            request.prune = false;
-            print_warnings(&[format!(
-                "--prune deletes nothing, since masters before 0.4.0 would also delete {app}; enable its profile"
-            )])?;
+        let mut request =
+            DeployRequest { dry_run, prune, keep: converted.disabled.clone(), ..converted.request() };
+        if !converted.directories.is_empty() {
+            request.directories.insert(self.group.clone(), converted.directories.clone());
         }
-        Ok(request)
+        request
     }
 
     /// Many directories have the same name, so other services may mean another project.

@@ -11,7 +11,6 @@ use super::{DeployFlags, is_stuck};
 use crate::ExitError;
 use crate::client::http::{MasterClient, send_change};
 use crate::client::json::Json;
-use crate::commands::releases;
 use crate::documents::print_warnings;
 use crate::follow::accepted::locked;
 use crate::output::print_note;
@@ -40,10 +39,8 @@ pub(super) async fn prepare(
         id.trim_matches('/').contains('/')
             || ["apps", "pods", "groups"].iter().any(|key| definition.get(key).is_some())
     });
-    if has_group && releases::are_supported(master).await? {
+    if has_group {
         describe(request, flags).await;
-    } else if has_group {
-        print_note("until all masters have 0.4.0, no release is recorded, and --prune deletes first");
     } else if flags.message.is_some() {
         print_note("--message is not stored, since apps outside a group have no releases");
     }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::http::{MasterClient, get, get_optional};
-use crate::client::json::Json;
+use crate::client::http::{MasterClient, get};
 use crate::client::marathon::App;
 use crate::commands::changes::COMPARED_VERSIONS_MAX;
 use crate::commands::events::{Event, EventList};
@@ -24,7 +23,7 @@ pub(in crate::commands) struct Unsuccessful {
     pub(in crate::commands) unproven: BTreeSet<String>,
 }
 
-/// For deployments under older masters, only the history has them.
+/// Only the history knows the outcome of a version that an early release has stored.
 pub(in crate::commands) async fn unsuccessful_versions(
     master: &MasterClient,
     id: &AppId,
@@ -45,7 +44,7 @@ pub(in crate::commands) async fn unsuccessful_versions(
 
 /// The result of searching for the version that `rollback` restores.
 pub(super) enum RollbackTarget<'a> {
-    Version(&'a str, Json),
+    Version(&'a str),
     /// The unsuccessful upgrade to version `undone` has already been rolled back.
     AlreadyRolledBack {
         undone: &'a str,
@@ -61,9 +60,7 @@ pub(super) async fn find_rollback_target<'a>(
 ) -> Result<RollbackTarget<'a>, ExitError> {
     let current = app.version.as_str();
     let latest = definition(master, id, current).await?;
-    // Older masters lack the route, and have no secrets.
-    let recorded: VersionList =
-        get_optional(master, &format!("/v1/versions?app={id}")).await?.unwrap_or_default();
+    let recorded: VersionList = get(master, &format!("/v1/versions?app={id}")).await?;
     let unsuccessful = unsuccessful_versions(master, id, &recorded).await?;
     let images = Images::get(master, id).await;
     let has_other_secrets = |version: &str| {
@@ -85,9 +82,9 @@ pub(super) async fn find_rollback_target<'a>(
             // Whether a rollback has just undone it shows only at the version before it.
             (false, false, _) if unsuccessful.kept.contains(*version) => {
                 undone = undone.or(Some(*version));
-                kept = kept.or(Some(RollbackTarget::Version(version, earlier)));
+                kept = kept.or(Some(RollbackTarget::Version(version)));
             }
-            (false, false, _) => return Ok(kept.unwrap_or(RollbackTarget::Version(version, earlier))),
+            (false, false, _) => return Ok(kept.unwrap_or(RollbackTarget::Version(version))),
         }
     }
     let text = format!(

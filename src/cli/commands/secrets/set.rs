@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::Method;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
-use super::{decode, parse_name, print_warnings, send_patiently, usage};
+use super::{parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
 use crate::commands::app_data;
 use crate::output::print;
@@ -30,7 +30,7 @@ const TERMINAL_LINE_BYTES_MAX: usize = 4095;
 
 async fn existing(master: &MasterClient) -> Result<Vec<SecretInfo>, ExitError> {
     let response = send_patiently(master, Method::GET, "/v1/secrets", Bytes::new()).await?;
-    Ok(decode::<SecretList>(master, response)?.secrets)
+    Ok(response.into_result::<SecretList>(master)?.secrets)
 }
 
 pub(super) async fn generate(master: &MasterClient, name: &str) -> Result<(), ExitError> {
@@ -80,7 +80,7 @@ async fn store(
     if let [(name, value)] = values.as_slice() {
         let response =
             send_patiently(master, Method::PUT, &format!("/v1/secrets{name}"), value.clone().into()).await?;
-        return Ok(vec![decode(master, response)?]);
+        return Ok(vec![response.into_result(master)?]);
     }
     let encode = |(name, value)| NewSecret { name, value: BASE64_STANDARD.encode::<Vec<u8>>(value) };
     let body = serde_json::to_vec(&NewSecrets { secrets: values.into_iter().map(encode).collect() });

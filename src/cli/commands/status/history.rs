@@ -44,7 +44,6 @@ impl VersionHistory {
         let limit = if format == OutputFormat::Wide { WIDE_VERSIONS_MAX } else { VERSIONS_MAX };
         let versions = apps::versions(master, id).await?;
         let left_out = versions.len().saturating_sub(limit);
-        // Older masters lack the route.
         let recorded: VersionList = get(master, &format!("/v1/versions?app={id}")).await.unwrap_or_default();
         let unsuccessful = unsuccessful_versions(master, id, &recorded).await.unwrap_or_default();
         let mut listed = Vec::new();

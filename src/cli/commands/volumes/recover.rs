@@ -214,7 +214,7 @@ async fn follow(master: &MasterClient, started: &RecoveryInfo, timeout: Duration
 /// After `restore` or `import`, says what has become of the directories that the volume lacked.
 pub(super) async fn report_directories(master: &MasterClient, volume: &VolumeInfo) {
     let path = format!("{RECOVERIES_PATH}/{}", encode_segment(volume.id.as_str()));
-    // Only a project has such a record, and only with masters of this release.
+    // Only a project has such a record.
     let Ok(Some(info)) = get_optional::<RecoveryInfo>(master, &path).await else { return };
     let left_behind = describe_replaced(&info).filter(|_| !info.empty.is_empty());
     describe_directories(&info).iter().chain(&left_behind).for_each(|line| print_note(line));

@@ -9,7 +9,7 @@ use super::SECRETS_GROUP;
 use super::draft::Draft;
 use super::field::Field;
 use super::files::{FileError, Tree};
-use super::mounts::{data_advice, too_large};
+use super::mounts::data_advice;
 use platformd_core::domain::container::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
 use platformd_core::domain::{AppId, Architecture, Digest, SECRET_BYTES_MAX, StoredImageName};
 
@@ -80,9 +80,6 @@ impl<'a> Draft<'a> {
         mount: &CopyMount,
         trees: &mut StoredTrees,
     ) -> Result<Value, String> {
-        if self.inputs.cluster.outdated.is_some() {
-            return Err(too_large(self.inputs));
-        }
         let key = (path, mount.points.clone());
         let tree = match trees.remove(&key) {
             Some(tree) => tree,

@@ -1,5 +1,5 @@
-//! What `restart`, `depends_on`, `container_name` and `replicas` mean for finished definitions. A service that 0.3.0 has
-//! deployed gains all of it without a restart.
+//! What `restart`, `depends_on`, `container_name` and `replicas` mean for finished definitions. A change of
+//! these fields restarts no service.
 
 use serde_json::{Value, json};
 
@@ -80,7 +80,7 @@ fn fields(keys: Field, service: &Service, all: &[Service]) -> Vec<([&'static str
     fields
 }
 
-pub(super) const CAPACITIES: [&str; 2] = ["minimumHealthCapacity", "maximumOverCapacity"];
+const CAPACITIES: [&str; 2] = ["minimumHealthCapacity", "maximumOverCapacity"];
 
 /// With the key that decides it. `None` if the file names no policy, or one that restarts every container.
 fn restart_policy(service: Field<'_>) -> (Field<'_>, Option<RestartPolicy>) {

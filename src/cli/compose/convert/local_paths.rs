@@ -51,7 +51,7 @@ impl<'a> LocalPaths<'a> {
         self.uses.get(path).into_iter().flatten()
     }
 
-    /// 0.3.0 has copied empty files and READMEs. They stay copies where data would restart a service, or be refused.
+    /// Empty files and READMEs stay copies where data would restart a service, or be refused.
     fn can_become_data(&self, path: &Path, tree: &Tree, inputs: &Inputs) -> bool {
         let may_be_data = |other: &PathBuf| {
             inputs.cluster.directories.contains_key(&directory_name(other, inputs))
@@ -59,8 +59,7 @@ impl<'a> LocalPaths<'a> {
                     .map_or_else(|error| error == FileError::Missing, |tree| tree.is_blank())
         };
         tree.is_empty_directory()
-            || inputs.cluster.outdated.is_none()
-                && tree.to_seed().is_some()
+            || tree.to_seed().is_some()
                 && self.uses(path).all(|it| !it.needs_copy)
                 && !self.uses.keys().filter(|other| is_nested(other, path)).any(may_be_data)
     }
@@ -98,8 +97,8 @@ impl<'a> Draft<'a> {
         let Inputs { project, cluster, read, .. } = self.inputs;
         let (name, found) = (directory_name(path, self.inputs), read(path));
         let (had_files, file_name) = (has_copy(self.current, target), format!("{name}.file"));
-        let may_be_written = cluster.outdated.is_some() || paths.uses(path).any(|it| it.can_write);
-        // 0.3.0 has made a directory of a file that was missing at first.
+        let may_be_written = paths.uses(path).any(|it| it.can_write);
+        // The volume may have a directory for a file that was missing at first.
         let is_late_file = !may_be_written
             && found.as_ref().is_ok_and(|tree| tree.file().is_some())
             && (had_files || self.current.is_none_or(|it| !it.writes_project_data()));
@@ -136,7 +135,7 @@ impl<'a> Draft<'a> {
                 ));
                 Tree::of_directory().to_seed()
             });
-            let seed = seed.filter(|_| cluster.outdated.is_none()).map(|seed| paths.share(path, seed));
+            let seed = seed.map(|seed| paths.share(path, seed));
             (if tree.file().is_some() { file_name } else { name }, seed)
         };
         if let Some(other) = paths.directories.iter().find(|other| is_nested(other, path)) {
@@ -164,7 +163,6 @@ impl<'a> Draft<'a> {
             self.current.into_iter().chain(cluster.apps.values()).flat_map(RunSpec::project_volumes);
         let seed = match mounts.find(|(directory, _)| *directory == name) {
             Some((_, volume)) => volume.seed.clone(),
-            None if cluster.outdated.is_some() && !is_file => None,
             None => local.clone().filter(|seed| seed.is_file() == is_file).or_else(|| empty.to_seed()),
         };
         let is_sent = |local: Seed| {

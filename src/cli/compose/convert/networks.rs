@@ -118,7 +118,7 @@ impl Draft<'_> {
         // Of a range, the first port stands for all.
         let udp: Vec<&str> =
             exposed.iter().filter_map(|it| it.strip_suffix("/udp")?.split('-').next()).collect();
-        if !udp.is_empty() && !mode.is("host") && self.inputs.cluster.has_safeguards != Some(false) {
+        if !udp.is_empty() && !mode.is("host") {
             self.insert("/labels", RunSpec::UDP_PORTS_LABEL, udp.join(","), service.get("expose"));
         }
         for server in service.get("dns").items().into_iter().filter(|_| mode.is("host")) {

@@ -5,51 +5,18 @@ use serde_json::{Value, json};
 
 use super::draft::entry;
 use super::field::Field;
-use super::lifecycle::{self, CAPACITIES};
+use super::lifecycle;
 use super::process::GRACE_SECONDS_MIN;
-use super::{Cluster, EXTENSION, Service};
-use platformd_core::api_types::definitions::{FieldChange, PlannedChange};
-use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
-use platformd_core::domain::run_spec::lifecycle::REPLICAS_LABEL;
-use platformd_core::domain::{FAILURES_MIN, RunSpec};
+use super::{EXTENSION, Service};
+use platformd_core::domain::FAILURES_MIN;
 use platformd_wire::app::decode_app;
 
-const OPTIONS: [&str; 5] =
-    ["keepImage", "maxAttempts", "waitForDataWork", "startPeriodSeconds", "healthyDeadlineSeconds"];
-
-/// Whether a service that 0.3.0 has deployed would only get these options. Its files have not changed then.
-pub fn only_gains_safeguards(change: &PlannedChange) -> bool {
-    let is_gained = |field: &FieldChange| {
-        let is_option =
-            field.path.strip_prefix("/upgradeStrategy/").is_some_and(|name| OPTIONS.contains(&name));
-        let is_label = matches!(
-            field.path.strip_prefix("/labels/"),
-            Some(HIDDEN_FIELDS_LABEL | REPLICAS_LABEL | RunSpec::UDP_PORTS_LABEL)
-        );
-        // Capacities change without new instances only together with `lifecycle`.
-        CAPACITIES.iter().any(|name| field.path.ends_with(name))
-            || field.from.is_null() && (is_option || is_label || field.path == "/lifecycle")
-    };
-    !change.replaces_instances && !change.fields.is_empty() && change.fields.iter().all(is_gained)
-}
-
 /// `keys` is the map of all services.
-pub(super) fn add(keys: Field, services: &mut [Service], cluster: &Cluster) {
-    let specs = || services.iter().filter_map(|service| service.spec.as_ref());
-    if cluster.has_safeguards == Some(false)
-        && specs().any(|spec| spec.is_writing_service() || spec.is_migration())
-    {
-        keys.warn(
-            "until all masters run 0.4.0, a service with data stops before its image is pulled and follows a moved tag, \
-             and a migration is repeated if it fails and stopped if it is slow",
-        );
-    }
-    if cluster.has_safeguards != Some(true) || keys.has_errors() {
+pub(super) fn add(keys: Field, services: &mut [Service]) {
+    if keys.has_errors() {
         return;
     }
-    if cluster.outdated.is_none() {
-        lifecycle::add(keys, services);
-    }
+    lifecycle::add(keys, services);
     let all: Vec<_> = services.iter().map(|service| options(keys, service, services)).collect();
     for (service, options) in services.iter_mut().zip(all) {
         for (name, value) in options {

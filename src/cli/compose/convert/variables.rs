@@ -28,8 +28,6 @@ const EXEMPT_KEYS: [&str; 7] = ["image", "ports", "expose", "volumes", "working_
 /// The variables of a project that are secret, and the texts that contain them.
 #[derive(Default)]
 pub(super) struct SecretVariables<'a> {
-    /// Until the masters have level 7, only the rule of 0.3.0 applies.
-    is_enabled: bool,
     marked: BTreeSet<String>,
     /// Names and values, by the line that uses them.
     used: BTreeMap<&'a Place, BTreeSet<(&'a str, &'a str)>>,
@@ -42,14 +40,7 @@ pub(super) struct SecretVariables<'a> {
 impl<'a> SecretVariables<'a> {
     pub(super) fn new(root: Field<'a>, inputs: &Inputs<'a>) -> Self {
         let names = root.get(EXTENSION).check_keys("secretVariables").get("secretVariables");
-        if !inputs.cluster.can_record_directories {
-            if inputs.cluster.has_safeguards.is_some() {
-                names.refuse_if_set("needs masters of 0.4.0; upgrade them");
-            }
-            return Self::default();
-        }
-        let mut secrets =
-            Self { is_enabled: true, marked: names.texts().into_iter().collect(), ..Self::default() };
+        let mut secrets = Self { marked: names.texts().into_iter().collect(), ..Self::default() };
         for substitution in &inputs.project.substitutions {
             for (name, value) in &substitution.variables {
                 if secrets.is_secret(name, value) {
@@ -91,8 +82,7 @@ impl<'a> SecretVariables<'a> {
 
     fn makes_secret(&self, variable: Field<'a>, value: &str) -> bool {
         let mut used = self.used.get(variable.place).into_iter().flatten();
-        self.is_enabled
-            && (self.is_secret(variable.key, value) || used.any(|(_, secret)| value.contains(secret)))
+        self.is_secret(variable.key, value) || used.any(|(_, secret)| value.contains(secret))
     }
 }
 
@@ -183,7 +173,7 @@ impl<'a> Draft<'a> {
                 is_incomplete(format!("{}={value}", variable.key)) || is_incomplete(value)
             })
         });
-        if !is_unset || !self.inputs.cluster.can_record_directories {
+        if !is_unset {
             return false;
         }
         variable.warn(format!(
