@@ -9,7 +9,7 @@ use axum::routing::get;
 use platformd::agent::FromMaster;
 use platformd::api::serve;
 use platformd::api::{AgentClients, Credentials, MasterAccess};
-use platformd::domain::{AgentId, AgentInfo, Level};
+use platformd::domain::{AgentId, AgentInfo};
 use platformd::state::Command;
 use platformd::transport::{AgentSecret, ClusterSecret, Security};
 use tokio::net::TcpListener;
@@ -36,8 +36,8 @@ fn agent(security: Security, digest: Option<&str>, clients: AgentClients) -> Rou
     access.guard(router, clients, CancellationToken::new())
 }
 
-/// Lets ann ask a master for a resource of a task on `agent`, which has registered with `level` and `digest`.
-async fn ask_master(agent: Router, level: Level, digest: Option<&str>, resource: &str) -> Response {
+/// Lets ann ask a master for a resource of a task on `agent`, which has registered with `digest`.
+async fn ask_master(agent: Router, digest: Option<&str>, resource: &str) -> Response {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (http, stop) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
     platformd::env::spawn(serve(listener, agent, 16, stop.clone()));
@@ -47,7 +47,7 @@ async fn ask_master(agent: Router, level: Level, digest: Option<&str>, resource:
     let task = api.run("/web", "a1").remove(0);
     let known = Arc::clone(&api.state().agents.get(&AgentId::new("a1")).unwrap().info);
     api.record(Command::RegisterAgent {
-        info: Box::new(AgentInfo { http, level, ..AgentInfo::clone(&known) }),
+        info: Box::new(AgentInfo { http, ..AgentInfo::clone(&known) }),
         held_ports: Default::default(),
         identity_token: digest.map(str::to_owned),
     });
@@ -59,18 +59,11 @@ async fn ask_master(agent: Router, level: Level, digest: Option<&str>, resource:
 async fn sends_no_password_to_agent() {
     for clients in [users("prometheus:other"), AgentClients::Anybody, AgentClients::Nobody] {
         let agent = agent(Security::off(), Some(DIGEST), clients);
-        let logs = ask_master(agent.clone(), Level::RECOVERY, Some(DIGEST), "logs").await;
+        let logs = ask_master(agent.clone(), Some(DIGEST), "logs").await;
         assert_eq!(logs.expect_status(200).text, "None");
-        let files = ask_master(agent, Level::RECOVERY, Some(DIGEST), "files").await;
+        let files = ask_master(agent, Some(DIGEST), "files").await;
         assert_eq!(files.expect_status(200).text, "for masters");
     }
-}
-
-#[tokio::test]
-async fn passes_password_on_to_agent_of_earlier_level() {
-    let agent = agent(Security::off(), Some(DIGEST), users("ann:secret"));
-    let logs = ask_master(agent, Level::V0_2, Some(DIGEST), "logs").await;
-    assert_eq!(logs.expect_status(200).text, format!("Some({ANN:?})"));
 }
 
 #[tokio::test]
@@ -85,7 +78,7 @@ async fn agent_refuses_master_of_another_cluster() {
     ] {
         // The password would be accepted, so this also shows that the master does not fall back to it.
         let agent = agent(security, own, users("ann:secret"));
-        let refused = ask_master(agent, Level::RECOVERY, shown, "logs").await.expect_status(502);
+        let refused = ask_master(agent, shown, "logs").await.expect_status(502);
         assert!(refused.text.contains("did not accept this master"), "{own:?} {shown:?}: {}", refused.text);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use platformd::domain::{AgentId, AppId, DeploymentId, InstanceId, Level, TaskState, TaskStatus};
+use platformd::domain::{AgentId, AppId, DeploymentId, InstanceId, TaskState, TaskStatus};
 use platformd::env::Clock as _;
 use platformd::planner::{NewIds, advance_deployments};
 use platformd::scheduler::{SchedulingView, run_cycle};
@@ -14,7 +14,6 @@ use super::test_api::TestApi;
 
 fn api_with(agents: &[&str]) -> TestApi {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::LATEST });
     agents.iter().for_each(|agent| api.agent(agent));
     api
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use platformd::domain::{Level, Timestamp};
+use platformd::domain::Timestamp;
 use platformd::transport::{Authority, PemCertificate};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn body(pem: &PemCertificate) -> Value {
 }
 
 async fn leader_with_host() -> Leader {
-    let leader = Leader::start(Level::INGRESS).await;
+    let leader = Leader::start().await;
     let app = json!({"cmd": "serve", "instances": 0, "ports": [0], "labels": {"PLATFORMD_0_HOST": "shop.example.com"}});
     leader.api.put("/v2/apps/shop", app).await.expect_status(201);
     leader
@@ -87,7 +87,7 @@ async fn prefers_own_certificate_and_reports_its_expiry() {
 
 #[tokio::test(start_paused = true)]
 async fn refuses_unusable_certificates_without_repeating_the_key() {
-    let leader = Leader::start(Level::INGRESS).await;
+    let leader = Leader::start().await;
     let (now, names) = (leader.now(), ["example.com"]);
     let (good, other) = (certificate(&names, now, 90), certificate(&names, now, 90));
     for (body, status, problem) in [
@@ -105,12 +105,4 @@ async fn refuses_unusable_certificates_without_repeating_the_key() {
         assert!(text.contains(problem) && !text.contains("PRIVATE"), "{text}");
     }
     assert!(leader.api.state().certificates.own.is_empty());
-
-    let old = Leader::start(Level::ACCESS).await;
-    let refused = old.api.post("/v1/certificates", body(&good)).await;
-    assert!(
-        refused.text.contains("level 4") && old.api.state().certificates.own.is_empty(),
-        "{}",
-        refused.text
-    );
 }

@@ -1,19 +1,9 @@
 //! Which apps send their host name as `Host` in checks, and which keep the address.
 
-use platformd::domain::{AppId, Level};
-use platformd::state::Command;
+use platformd::domain::AppId;
 use serde_json::{Value, json};
 
 use super::test_api::TestApi;
-
-/// The level of 0.2.0, whose checks always send the address.
-const OLD_LEVEL: Level = Level(5);
-
-fn api(level: Level) -> TestApi {
-    let api = TestApi::default();
-    api.record(Command::RaiseLevel { level });
-    api
-}
 
 fn site(cmd: &str) -> Value {
     json!({
@@ -34,13 +24,15 @@ async fn put(api: &TestApi, app: Value) -> Option<String> {
     api.state().current(&AppId::parse("/shop/web").unwrap()).unwrap().spec.checked_host(0)
 }
 
-/// A cluster that ran `app` at the level of 0.2.0, and was upgraded.
+/// A cluster that has `app` as 0.2.0 has stored it, with checks that send the address.
 async fn upgraded_with(app: Value) -> TestApi {
-    let api = api(OLD_LEVEL);
-    assert_eq!(put(&api, app).await, None);
+    let api = TestApi::default();
+    put(&api, app).await;
     api.settle();
-    api.record(Command::RaiseLevel { level: Level::LATEST });
-    api
+    let (mut state, id) = ((*api.state()).clone(), AppId::parse("/shop/web").unwrap());
+    let version = state.apps.get(&id).unwrap().version;
+    state.versions.get_mut(&(id, version)).unwrap().spec.checks_name_host = false;
+    TestApi::with_state(state)
 }
 
 #[tokio::test]
@@ -72,7 +64,7 @@ async fn first_check_of_earlier_app_sends_host_name() {
 #[tokio::test]
 async fn new_app_sends_host_name_also_if_it_gets_one_later() {
     for first in [site("1"), without(site("1"), "labels")] {
-        let api = api(Level::LATEST);
+        let api = TestApi::default();
         put(&api, first).await;
         api.settle();
         assert_eq!(put(&api, site("2")).await.as_deref(), Some("shop.example"));
@@ -81,7 +73,7 @@ async fn new_app_sends_host_name_also_if_it_gets_one_later() {
 
 #[tokio::test]
 async fn unchanged_app_does_not_prevent_change_of_enforce_role() {
-    let api = api(Level::LATEST);
+    let api = TestApi::default();
     assert_eq!(put(&api, site("1")).await.as_deref(), Some("shop.example"));
     api.settle();
     let group = json!({"id": "/shop", "enforceRole": true, "apps": [site("1")]});

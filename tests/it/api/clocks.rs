@@ -10,8 +10,8 @@ use super::test_api::{START_MILLIS, TestApi};
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
 
-async fn with_app(level: Level) -> Leader {
-    let leader = Leader::start(level).await;
+async fn with_app() -> Leader {
+    let leader = Leader::start().await;
     let app = json!({"id": "/web", "cmd": "serve", "backoffSeconds": 4, "backoffFactor": 1});
     leader.api.post("/v2/apps", app).await.expect_status(201);
     leader.pass(10).await;
@@ -46,7 +46,7 @@ async fn create_job(leader: &Leader, id: &str, fields: Value) {
 }
 
 async fn with_schedule(cron: &str) -> Leader {
-    let leader = Leader::start(Level::LATEST).await;
+    let leader = Leader::start().await;
     create_job(&leader, "tick", json!({"schedules": [{"id": "s", "cron": cron}]})).await;
     leader
 }
@@ -68,7 +68,7 @@ async fn scheduled_times(leader: &Leader, list: &str) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn restarts_instance_after_clock_was_ahead_and_keeps_versions_increasing() {
-    let leader = with_app(Level::LATEST).await;
+    let leader = with_app().await;
     leader.jump(DAY);
     let ahead = leader.api.put("/v2/apps/other", json!({"cmd": "a", "instances": 0})).await.json();
     leader.pass(3).await;
@@ -83,24 +83,15 @@ async fn restarts_instance_after_clock_was_ahead_and_keeps_versions_increasing()
 
 #[tokio::test(start_paused = true)]
 async fn restarts_instance_after_clock_went_back() {
-    let leader = with_app(Level::LATEST).await;
+    let leader = with_app().await;
     leader.jump(-HOUR);
     expect_restart_after_backoff(&leader).await;
     expect_restart_after_backoff(&leader).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn corrects_no_time_while_a_master_lacks_the_command() {
-    let leader = with_app(Level::V0_2).await;
-    let before = leader.api.state().now;
-    leader.jump(-HOUR);
-    leader.pass(5).await;
-    assert_eq!(leader.api.state().now, before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn ends_lock_delay_after_its_length_when_clock_went_back() {
-    let leader = Leader::start(Level::LATEST).await;
+    let leader = Leader::start().await;
     let mut sessions = Vec::new();
     for _ in 0..2 {
         let created = leader.api.put("/v1/session/create", json!({"LockDelay": "15s"})).await.json();
@@ -120,7 +111,7 @@ async fn ends_lock_delay_after_its_length_when_clock_went_back() {
 
 #[tokio::test(start_paused = true)]
 async fn keeps_deadline_of_upgrade_through_jumps() {
-    let leader = with_app(Level::LATEST).await;
+    let leader = with_app().await;
     // No agent has room for the new version.
     let change = json!({"cpus": 100, "upgradeStrategy": {"deadlineSeconds": 30}});
     leader.api.put("/v2/apps/web", change).await.expect_status(200);
@@ -188,7 +179,7 @@ async fn runs_time_that_was_skipped_while_clock_was_ahead() {
 
 #[tokio::test(start_paused = true)]
 async fn starts_dependent_job_once_for_each_success_when_clock_went_back() {
-    let leader = Leader::start(Level::LATEST).await;
+    let leader = Leader::start().await;
     create_job(&leader, "first", json!({})).await;
     create_job(&leader, "second", json!({"dependencies": [{"id": "first"}]})).await;
     for round in 1..=2 {

@@ -172,7 +172,6 @@ async fn accepts_example_apps_of_guides() {
     assert!(apps.len() >= pages.len());
     for app in apps {
         let api = TestApi::default();
-        api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::ACCESS });
         for secret in ["/v1/secrets/shop/db-password", "/v1/secrets/shop/registry"] {
             api.send_text("PUT", secret, &[], "value").await.expect_status(201);
         }

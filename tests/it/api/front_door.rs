@@ -1,18 +1,12 @@
 //! The labels for redirects, protection and sticky sessions.
 
-use platformd::domain::{AgentId, Level, TaskState, TaskStatus};
+use platformd::domain::{AgentId, TaskState, TaskStatus};
 use platformd::endpoints::RoutingTable;
 use platformd::protocol::IngressReport;
 use platformd::state::Command;
 use serde_json::{Value, json};
 
 use super::test_api::{Response, TestApi};
-
-fn api() -> TestApi {
-    let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::V0_3 });
-    api
-}
 
 /// Port 0 has the host name `a.example`, and port 1 has none.
 fn app(id: &str, labels: &[(&str, &str)]) -> Value {
@@ -27,7 +21,7 @@ async fn set_users(api: &TestApi, file: &str) -> Response {
 
 #[tokio::test]
 async fn rejects_labels_that_would_not_protect_or_redirect() {
-    let api = api();
+    let api = TestApi::default();
     for (label, expected) in [
         (("0_BASIC_AUTH", ""), "is empty"),
         (("0_ALLOW_FROM", " , "), "is empty"),
@@ -55,16 +49,11 @@ async fn rejects_labels_that_would_not_protect_or_redirect() {
     );
     twice["labels"]["PLATFORMD_1_ALLOW_FROM"] = json!("10.0.0.0/8");
     api.post("/v2/apps", twice).await.expect_status(201);
-
-    let old = TestApi::default();
-    old.record(Command::RaiseLevel { level: Level::MEASUREMENTS });
-    let refused = old.post("/v2/apps", app("/web", &[("0_ALLOW_FROM", "10.0.0.0/8")])).await;
-    assert!(refused.expect_status(503).text.contains("level 6"));
 }
 
 #[tokio::test]
 async fn lists_redirects_and_keeps_the_secret_of_a_protected_host_usable() {
-    let (api, ann) = (api(), format!("ann:{}\n", bcrypt::hash("right", 4).unwrap()));
+    let (api, ann) = (TestApi::default(), format!("ann:{}\n", bcrypt::hash("right", 4).unwrap()));
     let report = IngressReport { http: Some("0.0.0.0:80".parse().unwrap()), ..Default::default() };
     api.fakes.ingresses.lock().unwrap().reports = vec![(AgentId::new("a1"), report)];
     set_users(&api, &ann).await.expect_status(201);
@@ -93,7 +82,7 @@ async fn lists_redirects_and_keeps_the_secret_of_a_protected_host_usable() {
 
 #[tokio::test]
 async fn refuses_to_protect_an_app_with_unusable_passwords() {
-    let api = api();
+    let api = TestApi::default();
     set_users(&api, "ann:$apr1$salt$hash").await.expect_status(201);
     let web = app("/web", &[("0_BASIC_AUTH", "users")]);
     let dry_run = json!({"definitions": [web], "dryRun": true});
@@ -106,7 +95,7 @@ async fn refuses_to_protect_an_app_with_unusable_passwords() {
 
 #[tokio::test]
 async fn protects_from_the_start_of_a_deployment_until_the_protected_instances_have_left() {
-    let api = api();
+    let api = TestApi::default();
     let is_protected =
         || RoutingTable::of(&api.state()).services().next().unwrap().exposure.protection.is_some();
     let deploy = async |labels: &[(&str, &str)]| {
@@ -136,7 +125,7 @@ async fn protects_from_the_start_of_a_deployment_until_the_protected_instances_h
 
 #[tokio::test]
 async fn translates_protection_of_marathon_lb() {
-    let api = api();
+    let api = TestApi::default();
     let labels = json!({
         "HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "a.example", "HAPROXY_0_STICKY": "true",
         "HAPROXY_0_AUTH": format!("Staff:ann:{}", bcrypt::hash("right", 4).unwrap()),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use platformd::domain::Level;
 use platformd::state::Command;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -211,7 +210,6 @@ async fn survives_generated_requests() {
     let operations: Vec<_> = operations().filter(|(path, ..)| !needs_agent(path)).collect();
     let api = TestApi::default();
     api.record(Command::InitializeCluster { cluster: platformd::domain::ClusterId::new("c"), epoch: 0 });
-    api.record(Command::RaiseLevel { level: Level::LATEST });
     api.app("/a", 1).await;
     api.run("/a", HOST);
     let mut successes = 0;

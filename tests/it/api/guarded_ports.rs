@@ -1,8 +1,7 @@
 //! Which ports the setting `trusted-networks` closes.
 
-use platformd::domain::{AppId, Level};
+use platformd::domain::AppId;
 use platformd::endpoints::{RoutingTable, cluster_hosts};
-use platformd::state::Command;
 use serde_json::{Value, json};
 
 use super::test_api::TestApi;
@@ -14,7 +13,6 @@ fn app(service_port: u16, labels: &Value) -> Value {
 #[tokio::test]
 async fn closes_assigned_ports_unless_the_definition_opens_them() {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::V0_3 });
     let host = |name: &str| json!({"PLATFORMD_0_HOST": format!("{name}.example")});
     let marked = json!({"PLATFORMD_0_HOST": "marked.example", "PLATFORMD_0_PRIVATE": "false"});
     let apps = [

@@ -1,19 +1,13 @@
 //! Host names and the other labels of ports.
 
 use futures_util::future::join_all;
-use platformd::domain::{AgentId, DeploymentId, Level, TaskState, TaskStatus};
+use platformd::domain::{AgentId, DeploymentId, TaskState, TaskStatus};
 use platformd::protocol::IngressReport;
 use platformd::state::Command;
 use platformd::testkit::an_app;
 use serde_json::{Value, json};
 
 use super::test_api::TestApi;
-
-fn api() -> TestApi {
-    let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::INGRESS });
-    api
-}
 
 fn app(id: &str, labels: Value) -> Value {
     let ports = json!([{"port": 0}, {"port": 0, "protocol": "udp"}, {"port": 0}]);
@@ -34,7 +28,7 @@ async fn notes(api: &TestApi, id: &str) -> String {
 
 #[tokio::test]
 async fn rejects_invalid_labels_of_ports() {
-    let api = api();
+    let api = TestApi::default();
     let many: Vec<String> = (0..=1000).map(|n| format!("h{n}.example.com")).collect();
     let cases = [
         (json!({"PLATFORMD_0_HOST": "https://a.example.com"}), "has a scheme"),
@@ -74,7 +68,7 @@ async fn rejects_invalid_labels_of_ports() {
 
 #[tokio::test]
 async fn scales_and_changes_stored_app_with_invalid_labels() {
-    let api = api();
+    let api = TestApi::default();
     let stored = an_app("/old").service_ports(&[10_000]).label("PLATFORMD_0_MODE", "websocket");
     api.record(stored.put(&api.state(), DeploymentId::new("d")));
     for change in [json!({"instances": 3}), json!({"cmd": "other"})] {
@@ -86,21 +80,8 @@ async fn scales_and_changes_stored_app_with_invalid_labels() {
 }
 
 #[tokio::test]
-async fn refuses_new_labels_until_all_masters_are_upgraded() {
-    let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::ACCESS });
-    let labels = [("0_HOST", "a.example"), ("0_MODE", "grpc"), ("1_MODE", "udp"), ("0_PRIVATE", "true")];
-    for (name, value) in labels {
-        let refused = api.post("/v2/apps", app("/web", json!({format!("PLATFORMD_{name}"): value}))).await;
-        assert!(refused.expect_status(503).json().to_string().contains("level 4"), "{name}");
-    }
-    let of_marathon_lb = json!({"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "a.example"});
-    api.post("/v2/apps", app("/web", of_marathon_lb)).await.expect_status(201);
-}
-
-#[tokio::test]
 async fn gives_host_and_path_to_one_app() {
-    let api = api();
+    let api = TestApi::default();
     api.post("/v2/apps", with_host("/a", "shop.example.com")).await.expect_status(201);
     api.settle();
     let refused = api.post("/v2/apps", with_host("/b", "SHOP.example.com/")).await.expect_status(409).json();
@@ -140,7 +121,7 @@ async fn gives_host_and_path_to_one_app() {
 
 #[tokio::test]
 async fn explains_why_host_has_no_answer() {
-    let api = api();
+    let api = TestApi::default();
     api.post("/v2/apps", with_host("/web", "shop.example.com/api")).await.expect_status(201);
     api.settle();
     let host = async || api.get("/v1/hosts").await.expect_status(200).json()["hosts"][0].clone();
@@ -176,7 +157,7 @@ async fn explains_why_host_has_no_answer() {
 
 #[tokio::test]
 async fn serves_group_of_marathon_lb_except_for_protected_ports() {
-    let api = api();
+    let api = TestApi::default();
     let labels = json!({
         "HAPROXY_GROUP": "internal,external", "HAPROXY_0_VHOST": "a.example", "HAPROXY_0_PATH": "-i /x /y",
         "HAPROXY_0_BALANCE": "source", "HAPROXY_2_VHOST": "admin.example", "HAPROXY_2_AUTH": "realm:ann:hash",

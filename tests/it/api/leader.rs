@@ -56,11 +56,11 @@ impl AgentConnections for Connections {
     }
 }
 
-struct Members(Level);
+struct Members;
 
 impl MemberLevels for Members {
     fn common_level(&self) -> Option<Level> {
-        Some(self.0)
+        Some(Level::LATEST)
     }
 
     fn keep_state_before(&self, _: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
@@ -69,8 +69,8 @@ impl MemberLevels for Members {
 }
 
 impl Leader {
-    /// A cluster of this level with the agents `h1` and `h2`.
-    pub async fn start(level: Level) -> Self {
+    /// A cluster with the agents `h1` and `h2`.
+    pub async fn start() -> Self {
         let api = TestApi::default();
         let agents = vec![AgentId::new("h1"), AgentId::new("h2")];
         agents.iter().for_each(|agent| api.agent(agent.as_str()));
@@ -80,7 +80,7 @@ impl Leader {
             store: api.store.clone(),
             clock: api.clock.clone(),
             connections: connections.clone(),
-            members: Arc::new(Members(level)),
+            members: Arc::new(Members),
             proxies: Arc::default(),
             measurements: Arc::default(),
             limits: LivenessLimits::default(),
@@ -100,7 +100,6 @@ impl Leader {
         platformd::env::spawn(manager.run(stop.clone()));
         let leader = Self { api, connections, _stop: stop.drop_guard() };
         leader.pass(1).await;
-        assert_eq!(leader.api.state().level(), level);
         leader
     }
 

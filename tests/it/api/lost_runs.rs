@@ -1,6 +1,6 @@
 //! Runs of jobs whose agent is lost.
 
-use platformd::domain::{Level, TaskState};
+use platformd::domain::TaskState;
 use platformd::state::TaskRow;
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use super::leader::Leader;
 
 /// Returns when the first run of a job that forbids concurrent runs is placed, with a log index before that.
 async fn place_first_run() -> (Leader, TaskRow, u64) {
-    let leader = Leader::start(Level::LATEST).await;
+    let leader = Leader::start().await;
     let job = json!({
         "id": "tick", "run": {"cmd": "work", "cpus": 0.1, "mem": 32, "disk": 0},
         "schedules": [{"id": "s", "cron": "* * * * *", "concurrencyPolicy": "FORBID"}],

@@ -34,6 +34,7 @@ mod leader;
 mod limits;
 mod lost_runs;
 mod marathon_schemas;
+mod old_masters;
 mod openapi;
 mod ordinary_input;
 mod pods;

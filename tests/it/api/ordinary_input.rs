@@ -2,8 +2,7 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use platformd::domain::{ImageName, Level, Pattern};
-use platformd::state::Command;
+use platformd::domain::{ImageName, Pattern};
 use serde_json::{Value, json};
 
 use super::test_api::{Response, TestApi};
@@ -215,11 +214,6 @@ async fn app_scales_with_every_network_name_that_is_accepted() {
 #[tokio::test]
 async fn accepts_patterns_with_many_word_classes() {
     let api = TestApi::default();
-    let refused = send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(503);
-    assert!(refused.text.contains("level 2"), "older masters cannot compile it: {}", refused.text);
-    let short = json!({"id": "/short", "cmd": "x", "constraints": [["rack", "LIKE", r"\w+"]]});
-    api.post("/v2/apps", short).await.expect_status(201);
-    api.record(Command::RaiseLevel { level: Level::RECOVERY });
     send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(201);
     let matches = |pattern: &str, text: &str| Pattern::parse(pattern).unwrap().matches(text);
     assert!(matches(r"\w+-\w+-\w+", "eu-west_1-a") && !matches(r"\w+-\w+-\w+", "eu-west"));

@@ -123,7 +123,6 @@ async fn app_does_not_start_after_three_failures_since_the_first_request() {
 #[tokio::test]
 async fn failures_on_one_agent_do_not_end_a_start_on_others() {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: platformd::domain::Level::LATEST });
     let response =
         api.put("/v2/apps/web", json!({"cmd": "serve", "instances": 3, "portDefinitions": []})).await;
     let deployment = response.header("marathon-deployment-id");

@@ -1,7 +1,5 @@
 //! `/v1/quotas`, and quotas in `explain` and `what-if`.
 
-use platformd::domain::Level;
-use platformd::state::Command;
 use serde_json::{Value, json};
 
 use super::attention::run;
@@ -11,8 +9,6 @@ use super::test_api::TestApi;
 async fn limits_apps_and_jobs_and_says_so() {
     let api = TestApi::default();
     let request = json!({"limits": {"cpus": 2}, "weight": 2});
-    assert!(api.put("/v1/quotas/shop", request.clone()).await.text.contains("level"));
-    api.record(Command::RaiseLevel { level: Level::LATEST });
     api.agent("a1");
     api.put("/v1/quotas/shop", request).await.expect_status(200);
     let app = json!({"id": "/shop/web", "cmd": "serve", "cpus": 1, "mem": 16, "instances": 3});
@@ -44,7 +40,6 @@ async fn limits_apps_and_jobs_and_says_so() {
 #[tokio::test]
 async fn refuses_bad_quotas() {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::LATEST });
     for (role, body, part) in [
         ("shop", json!({"limits": {"cpu": 1}}), "expected cpus, mem, disk or gpus"),
         ("shop", json!({"limits": {"mem": -1}}), "/limits/mem"),

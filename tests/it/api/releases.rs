@@ -66,17 +66,20 @@ fn id(service: &str) -> AppId {
 }
 
 impl Shop {
-    fn at(level: Level) -> Self {
+    fn new() -> Self {
         let mut cluster = TestCluster::default();
         cluster.advance_time(Duration::from_millis(START_MILLIS.unsigned_abs()));
-        cluster.record(vec![Command::RaiseLevel { level }, an_agent("a1").with_proxy().register()]);
+        cluster.record(vec![
+            Command::RaiseLevel { level: Level::LATEST },
+            an_agent("a1").with_proxy().register(),
+        ]);
         let shop = Self { cluster, dir: tempfile::tempdir().unwrap() };
         shop.add_services("");
         shop
     }
 
     async fn released() -> Self {
-        let mut shop = Self::at(Level::LATEST);
+        let mut shop = Self::new();
         shop.release(1, "").await;
         shop
     }
@@ -189,6 +192,14 @@ impl Shop {
 
     fn api(&self) -> TestApi {
         TestApi::with_state(self.cluster.state.clone())
+    }
+
+    /// Requests to `/v2` make no release.
+    async fn create_without_release(&mut self) {
+        let (api, container) = (self.api(), json!({"docker": {"image": "web:1"}}));
+        let app = json!({"id": "/shop/web", "cpus": 0.1, "container": container});
+        api.post("/v2/apps", app).await.expect_status(201);
+        self.cluster.state = (*api.state()).clone();
     }
 
     fn has(&self, service: &str) -> bool {
@@ -335,7 +346,7 @@ async fn asks_before_a_port_loses_its_protection() {
 
 #[tokio::test]
 async fn prunes_after_the_release_unless_its_successor_needs_the_place() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.add_services(WORKER);
     shop.release(1, "").await;
     let worker = shop.started("worker");
@@ -375,24 +386,20 @@ async fn undoes_a_running_release_before_it_reaches_the_database() {
 }
 
 #[tokio::test]
-async fn makes_release_1_of_what_ran_before_the_upgrade() {
-    let mut shop = Shop::at(Level::V0_3);
-    shop.edit(1, "");
-    shop.change("deploy . -m first", &["no release is recorded"]).await;
-    let secrets = shop.spec("web").secret_revisions;
-    shop.expect("rollback shop", &["needs masters of 0.4.0", "exit 1"]).await;
-    shop.change("stop shop", &[]).await;
-    shop.change("start shop", &[]).await;
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
-    shop.release(2, "").await;
+async fn makes_release_1_of_what_ran_without_a_release() {
+    let mut shop = Shop::new();
+    shop.create_without_release().await;
+    shop.settle(None);
+    shop.define("  web: {image: 'web:2', restart: always}");
+    shop.change("deploy .", &[]).await;
     shop.expect("releases shop", &["what ran before"]).await;
     shop.change("rollback shop", &["Release 3 of /shop restores release 1"]).await;
-    assert_eq!((shop.spec("web").image(), shop.spec("web").secret_revisions), (Some("web:1"), secrets));
+    assert_eq!(shop.spec("web").image(), Some("web:1"));
 }
 
 #[tokio::test]
 async fn changes_a_project_with_its_jobs_and_secrets_in_one_log_entry() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.edit(1, "");
     shop.write(
         "platformd/job.json",
@@ -421,7 +428,7 @@ async fn changes_a_project_with_its_jobs_and_secrets_in_one_log_entry() {
 
 #[tokio::test]
 async fn keeps_twenty_releases_with_their_versions() {
-    let api = Shop::at(Level::LATEST).api();
+    let api = Shop::new().api();
     for number in 1..=22 {
         let app = json!({"id": "/shop/web", "cmd": format!("serve {number}"), "instances": 0});
         api.post("/v1/definitions", json!({"definitions": [app]})).await.expect_status(200);
@@ -457,7 +464,7 @@ async fn takes_no_secret_from_a_deployment_that_came_between() {
 
 #[tokio::test]
 async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     for command in ["one", "two"] {
         let container = json!({"name": "c", "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": command}}});
         shop.write("pod.json", &json!({"id": "/a", "containers": [container]}).to_string());
@@ -477,11 +484,11 @@ async fn invalid_rollback_of_a_pod_exits_as_in_earlier_releases() {
 
 #[tokio::test]
 async fn records_exposed_udp_ports_without_a_restart() {
-    let mut shop = Shop::at(Level::V0_3);
-    shop.add_services("  stats: {image: 'a:1', expose: [8125/udp], volumes: ['data:/data']}\n");
+    let mut shop = Shop::new();
+    shop.add_services("  stats: {image: 'a:1', volumes: ['data:/data']}\n");
     shop.release(1, "").await;
     let before = (shop.started("stats"), shop.spec("stats").udp_ports().len());
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    shop.add_services("  stats: {image: 'a:1', expose: [8125/udp], volumes: ['data:/data']}\n");
     shop.release(1, "").await;
     assert_eq!((before, shop.spec("stats").udp_ports()), ((shop.started("stats"), 0), [8125].into()));
 }

@@ -6,9 +6,7 @@ mod replaced_migrations;
 use std::time::Duration;
 
 use platformd::domain::image::PullResult;
-use platformd::domain::{
-    AgentInfo, AppId, HealthResult, ImageDigests, Level, TaskState, TaskStatus, Timestamp,
-};
+use platformd::domain::{AppId, HealthResult, ImageDigests, TaskState, TaskStatus, Timestamp};
 use platformd::env::Clock as _;
 use platformd::planner::{NewIds as _, advance_deployments, reconcile};
 use platformd::scheduler::{SchedulingView, run_cycle};
@@ -60,7 +58,6 @@ fn digests(image: &str, digit: &str) -> ImageDigests {
 impl Shop {
     fn new() -> Self {
         let api = TestApi::default();
-        api.record(Command::RaiseLevel { level: Level::V0_4 });
         api.record(an_agent("a1").register());
         Self(api)
     }
@@ -256,21 +253,6 @@ async fn rolls_back_if_a_pull_never_ends() {
 }
 
 #[tokio::test]
-async fn older_agents_stop_first_and_older_masters_refuse_the_options() {
-    let shop = Shop::running(&[db("1")]).await;
-    let (old, info) =
-        (shop.task("db"), Box::new(AgentInfo { level: Level::V0_3, ..an_agent("a1").run(9).info() }));
-    shop.0.record(Command::RegisterAgent { info, held_ports: Default::default(), identity_token: None });
-    expect_part(shop.deploy(&[db("2")]).await, "stops before its new image is pulled");
-    shop.run(&["db"]);
-    assert_ne!(shop.task("db").unwrap().id, old.unwrap().id);
-
-    let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::V0_3 });
-    expect_part(api.post("/v2/apps", db("1")).await.json()["message"].take(), "level 7");
-}
-
-#[tokio::test]
 async fn writer_keeps_its_digest_until_a_pull_is_requested() {
     let without_options = |app| with(app, "upgradeStrategy", json!({}));
     let shop = Shop::running(&[db("1"), migrate("1")].map(without_options)).await;
@@ -362,7 +344,7 @@ async fn migration_without_a_limit_is_failed_after_a_rollback_and_not_repeated()
                 shop.wait(60, &["migrate"]);
             }
         }
-        // As in 0.3.0, the earlier definition changes nothing.
+        // The earlier definition changes nothing.
         shop.deploy(&[unlimited_migration("1")]).await;
         shop.run(&["migrate"]);
         assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("failed")));
@@ -399,16 +381,6 @@ async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
     shop.0.delete(&path).await.expect_status(200);
     shop.run(&["migrate"]);
     assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
-}
-
-#[tokio::test]
-async fn failed_run_is_not_recorded_while_masters_of_0_3_0_would_not() {
-    let shop = Shop(TestApi::default());
-    shop.0.record(Command::RaiseLevel { level: Level::V0_3 });
-    shop.0.record(an_agent("a1").register());
-    shop.deploy(&[unlimited_migration("1")]).await;
-    shop.fail("migrate");
-    assert!(!shop.0.state().apps.get(&id("migrate")).unwrap().has_failed_run);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Secrets of the cluster: their routes, and the upgrades that new values cause.
 
-use platformd::domain::{AppId, Level, TaskId, TaskState, TaskStatus, Timestamp};
+use platformd::domain::{AppId, TaskId, TaskState, TaskStatus, Timestamp};
 use platformd::keyring::Keyring;
 use platformd::state::Command;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn app() -> Value {
 
 /// A leader whose app `/shop/api` runs with the value `one`.
 async fn leader_with(app: Value) -> Leader {
-    let leader = Leader::start(Level::ACCESS).await;
+    let leader = Leader::start().await;
     set(&leader.api, "shop/db", "one").await.expect_status(201);
     assert_eq!(leader.api.put("/v2/apps/shop/api", app).await.expect_status(201).header("warning"), "");
     leader.pass(5).await;
@@ -53,8 +53,6 @@ fn version(leader: &Leader) -> String {
 #[tokio::test]
 async fn stores_bytes_and_rejects_bad_input() {
     let api = TestApi::default();
-    assert!(set(&api, "db", "x").await.status.as_u16() >= 400 && api.state().secrets.is_empty());
-    api.record(Command::RaiseLevel { level: Level::ACCESS });
     let created = set(&api, "shop%2Fdb", "hunter2\n").await.expect_status(201).json();
     assert_eq!((&created["name"], &created["result"]), (&json!("/shop/db"), &json!("created")));
     let warnings = created["warnings"].to_string();
@@ -82,7 +80,7 @@ async fn stores_bytes_and_rejects_bad_input() {
 
 #[tokio::test(start_paused = true)]
 async fn warns_about_missing_secret_and_switches_from_file_once_it_is_set() {
-    let leader = Leader::start(Level::ACCESS).await;
+    let leader = Leader::start().await;
     let (api, secrets) = (&leader.api, json!({"db": {"source": "/shop/db"}}));
     let idle = json!({"cmd": "serve", "instances": 0, "secrets": secrets});
     let run = json!({"cmd": "x", "cpus": 0.1, "mem": 32, "disk": 0, "secrets": secrets, "env": {"A": {"secret": "db"}}});
@@ -115,11 +113,6 @@ async fn warns_about_missing_secret_and_switches_from_file_once_it_is_set() {
     assert_eq!(
         (&listed["apps"], &listed["jobs"]),
         (&json!(["/group/member", "/pod", "/shop/api"]), &json!(["job"]))
-    );
-    let state = api.state();
-    assert_eq!(
-        state.current(&AppId::parse("/pod").unwrap()).unwrap().spec.needed_capabilities().level,
-        Level::ACCESS
     );
 }
 
@@ -266,7 +259,6 @@ async fn rollback_uses_the_value_of_a_secret_that_was_deleted() {
 #[tokio::test]
 async fn sets_several_secrets_in_one_entry_or_none() {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::ACCESS });
     let secret = |name: &str, value: &str| json!({"name": name, "value": value});
     let index = api.state().index;
     for (second, status) in
@@ -283,22 +275,23 @@ async fn sets_several_secrets_in_one_entry_or_none() {
 }
 
 #[tokio::test]
-async fn file_mode_needs_level_6_and_an_octal_text() {
+async fn file_mode_must_be_an_octal_text() {
     let api = TestApi::default();
-    api.record(Command::RaiseLevel { level: Level::FRAMEWORKS });
     let with_mode = |mode: Value| {
         let mut app = app();
         app["container"] =
             json!({"type": "MESOS", "volumes": [{"containerPath": "key", "secret": "db", "fileMode": mode}]});
         app
     };
-    assert!(
-        api.put("/v2/apps/a", with_mode(json!("0600"))).await.expect_status(503).text.contains("level 6")
-    );
-    api.record(Command::RaiseLevel { level: Level::V0_3 });
     for mode in [json!(600), json!("0200"), json!("4755"), json!("rw")] {
-        assert!(format!("{:?}", api.put("/v2/apps/b", with_mode(mode)).await.headers).contains("octal mode"));
+        let refused = api.put("/v2/apps/b", with_mode(mode)).await.expect_status(422).json();
+        assert_eq!(refused["details"][0]["path"], "/container/volumes(0)/fileMode");
+        assert!(refused["details"][0]["errors"].to_string().contains("octal mode"), "{refused}");
     }
     api.put("/v2/apps/a", with_mode(json!("440"))).await.expect_status(201);
-    assert_eq!(api.get("/v2/apps/a").await.json()["app"]["container"]["volumes"][0]["fileMode"], "0440");
+    api.put("/v2/apps/a?force=true", json!({"instances": 3})).await.expect_status(200);
+    let mut stored = api.get("/v2/apps/a").await.json()["app"].take();
+    assert_eq!(stored["container"]["volumes"][0]["fileMode"], "0440");
+    stored.as_object_mut().unwrap().remove("version");
+    api.put("/v2/apps/a?force=true&partialUpdate=false", stored).await.expect_status(200);
 }

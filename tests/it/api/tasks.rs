@@ -101,7 +101,7 @@ async fn reports_ineligible_agents_in_explain_queue_and_offers() {
     let offers = api.get("/v1/offers").await.expect_status(200).json();
     assert_eq!(offers["offers"], json!([]));
     let reason = silent().sentence();
-    let withheld = json!([{"agentId": "host-1", "hostname": "host-1", "reason": reason, "why": reason}]);
+    let withheld = json!([{"agentId": "host-1", "hostname": "host-1", "reason": reason}]);
     assert_eq!(offers["withheld"], withheld);
 
     // Agents connect only to the leader, so other masters cannot tell which are silent.

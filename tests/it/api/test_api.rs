@@ -12,15 +12,15 @@ use platformd::api::{
     ReplaceOutcome, StepDown, problem_metrics, router,
 };
 use platformd::domain::{
-    AgentId, AgentInfo, AppId, Incarnation, InstanceId, PortRanges, Resources, Scalar, TaskId, TaskState,
-    TaskStatus, Timestamp,
+    AgentId, AgentInfo, AppId, Incarnation, InstanceId, Level, PortRanges, Resources, Scalar, TaskId,
+    TaskState, TaskStatus, Timestamp,
 };
 use platformd::endpoints::ClosedPort;
 use platformd::env::{Clock, ManualClock};
 use platformd::frameworks::Frameworks;
 use platformd::scheduler::{IneligibleAgents, draining_agents};
 use platformd::service::ClusterService;
-use platformd::state::{Applied, ClusterState, Command, Placement};
+use platformd::state::{Applied, ClusterState, Command, LogEntry, Placement, apply};
 use platformd::store::in_memory::InMemoryStore;
 use platformd::store::{Leadership, Master, ProposeError, ReadError, StateStore, View};
 use platformd::telemetry::Registry;
@@ -149,7 +149,7 @@ impl Members for Fakes {
             is_reachable: true,
             entries_behind: Some(0),
             health: Default::default(),
-            release: Some((env!("CARGO_PKG_VERSION").to_owned(), platformd::domain::Level::LATEST)),
+            release: Some((env!("CARGO_PKG_VERSION").to_owned(), Level::LATEST)),
         };
         std::future::ready(vec![member]).boxed()
     }
@@ -218,6 +218,15 @@ impl StepDown for Fakes {
     }
 }
 
+/// Has the latest level, and the index 0.
+fn empty_state() -> ClusterState {
+    let mut state = ClusterState::default();
+    let entry = LogEntry { at: state.now, commands: vec![Command::RaiseLevel { level: Level::LATEST }] };
+    apply(&mut state, 1, &entry);
+    state.index = 0;
+    state
+}
+
 pub fn master(node: u64, http: &str) -> Master {
     Master { node, http: http.to_owned(), https: None, cluster: "127.0.0.1:5050".to_owned() }
 }
@@ -280,7 +289,7 @@ impl TestApi {
     }
 
     fn new(local_master: Master, leadership: Leadership, access: AccessControl) -> Self {
-        Self::starting_at(ClusterState::default(), local_master, leadership, access)
+        Self::starting_at(empty_state(), local_master, leadership, access)
     }
 
     fn starting_at(
@@ -480,7 +489,7 @@ impl TestApi {
             has_docker: false,
             has_proxy: false,
             version: "0.1.0".into(),
-            level: platformd::domain::Level::LATEST,
+            level: Level::LATEST,
             refuses_processes: false,
             projects: Default::default(),
             architecture: None,

@@ -204,7 +204,7 @@ async fn get_previews_rebalance_and_post_applies_it() {
     let again = api.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
     assert_eq!((again["moves"].as_array().unwrap().len(), moving(&api)), (0, 2));
     assert_eq!(again["ongoing"].as_array().unwrap().len(), 2);
-    api.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2, "stopped": 2}));
+    api.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2}));
     assert_eq!(moving(&api), 0);
 }
 

@@ -20,7 +20,6 @@ impl Datacenter {
     async fn start(name: &'static str) -> Self {
         let ann = Client::admin();
         ann.api.record(Command::InitializeCluster { cluster: ClusterId::new(name), epoch: 1 });
-        ann.api.record(Command::RaiseLevel { level: Level::DATACENTERS });
         ann.api.record(Command::ChangeDatacenter {
             name: name.parse().unwrap(),
             change: DatacenterChange::Name,

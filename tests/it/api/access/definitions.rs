@@ -127,7 +127,7 @@ async fn pods_and_jobs_have_the_same_rules() {
 
 #[tokio::test]
 async fn app_that_deployer_could_not_submit_is_read_only() {
-    let (ann, agent) = (Client::admin(), OldAgent::start().await);
+    let (ann, agent) = (Client::admin(), FakeAgent::start().await);
     let task = ann.run(json!({"id": "/shop/host", "cmd": "sleep 100"})).await;
     let version = ann.api.state().last_version.to_string();
     ann.post("/v1/jobs", job("shop.host")).await.expect_status(201);

@@ -65,7 +65,6 @@ async fn progress_of_another_scope_is_refused() {
 #[tokio::test]
 async fn running_migration_is_named_only_within_the_scope() {
     let ann = Client::admin();
-    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
     let volumes = json!([{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]);
     ann.run(with(container("/shop/data/db"), "/container/volumes", volumes)).await;
     let migration = with(container("/shop/migrate"), "/completion", json!("required"));

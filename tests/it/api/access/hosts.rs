@@ -9,7 +9,6 @@ fn with_host(id: &str, host: &str) -> Value {
 #[tokio::test]
 async fn keeps_token_from_hosts_of_other_scopes() {
     let admin = Client::admin();
-    admin.api.record(Command::RaiseLevel { level: Level::INGRESS });
     let foreign = with_host("/shopping/web", "example.com,*.apps.example.com,one.example.org/api");
     admin.post("/v2/apps", foreign).await.expect_status(201);
     let shop = admin.shop_deployer().await;
@@ -29,7 +28,6 @@ async fn keeps_token_from_hosts_of_other_scopes() {
 #[tokio::test]
 async fn keeps_tags_for_other_proxies_from_hosts_of_other_scopes() {
     let admin = Client::admin();
-    admin.api.record(Command::RaiseLevel { level: Level::INGRESS });
     let with_tag = |id: &str, tag: &str| with(container(id), "/labels", json!({tag: "tag"}));
     let foreign = with_tag("/shopping/web", "traefik.http.routers.theirs.rule=Host(`a.example`)");
     admin.post("/v2/apps", foreign).await.expect_status(201);
@@ -62,9 +60,6 @@ async fn deployer_sets_several_paths_of_marathon_lb() {
 async fn keeps_token_from_reserved_hosts() {
     let admin = Client::admin();
     let reserve = async |list: &str| admin.put("/v1/settings/reserved-hosts", json!({"value": list})).await;
-    admin.api.record(Command::RaiseLevel { level: Level::V0_3 });
-    assert!(reserve("bank.example.com").await.text.contains("level 7"));
-    admin.api.record(Command::RaiseLevel { level: Level::V0_4 });
     let shop = admin.shop_deployer().await;
     shop.post("/v2/apps", with_host("/shop/old", "old.example.org")).await.expect_status(201);
     for invalid in ["", "a.example/path", "https://a.example", "a.example b.example"] {

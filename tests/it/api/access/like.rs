@@ -4,12 +4,6 @@ use platformd::domain::{JobId, RunSpec};
 
 use super::*;
 
-fn admin() -> Client {
-    let ann = Client::admin();
-    ann.api.record(Command::RaiseLevel { level: Level::V0_3 });
-    ann
-}
-
 fn like(app: &str) -> Value {
     json!({"id": "shop.task", "run": {"like": app, "args": ["migrate"]}})
 }
@@ -26,7 +20,7 @@ async fn start(client: &Client) -> Result<RunSpec, String> {
 
 #[tokio::test]
 async fn run_follows_its_app_within_the_rights_of_the_creator() {
-    let ann = admin();
+    let ann = Client::admin();
     let shop = ann.shop_deployer().await;
     shop.run(container("/shop/web")).await;
     shop.post("/v1/jobs", like("/shop/web")).await.expect_status(201);
@@ -48,7 +42,7 @@ async fn run_follows_its_app_within_the_rights_of_the_creator() {
 
 #[tokio::test]
 async fn status_names_a_scheduled_job_whose_app_is_gone() {
-    let ann = admin();
+    let ann = Client::admin();
     ann.run(container("/shop/web")).await;
     let job = with(like("/shop/web"), "/schedules", json!([{"id": "nightly", "cron": "0 3 * * *"}]));
     ann.post("/v1/jobs", job).await.expect_status(201);
@@ -58,7 +52,7 @@ async fn status_names_a_scheduled_job_whose_app_is_gone() {
 
 #[tokio::test]
 async fn deployer_gets_nothing_of_an_app_that_it_could_not_submit() {
-    let ann = admin();
+    let ann = Client::admin();
     let shop = ann.shop_deployer().await;
     ann.run(container("/shopping/web")).await;
     ann.run(with(container("/shop/admin"), "/container/docker/privileged", json!(true))).await;
@@ -75,7 +69,7 @@ async fn deployer_gets_nothing_of_an_app_that_it_could_not_submit() {
 
 #[tokio::test]
 async fn definitions_set_jobs_and_policies_only_if_all_are_valid() {
-    let shop = admin().shop_deployer().await;
+    let shop = Client::admin().shop_deployer().await;
     let later =
         json!({"id": "shop.later", "dependencies": [{"id": "shop.task"}], "run": {"like": "/shop/web"}});
     let request = |app: &str| {

@@ -17,10 +17,11 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::HeaderMap;
 use axum::routing::get;
-use platformd::api::serve;
-use platformd::domain::{AgentInfo, Level, TaskId};
+use platformd::api::{AgentClients, MasterAccess, serve};
+use platformd::domain::{AgentInfo, TaskId};
 use platformd::service::token_digest;
 use platformd::state::Command;
+use platformd::transport::Security;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -29,6 +30,7 @@ use super::test_api::{Response, TestApi};
 
 const USERS: &str = "ann:secret";
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
+const AGENT_DIGEST: &str = "digest-of-the-token";
 
 /// Sends requests with one `Authorization` header.
 #[derive(Clone)]
@@ -44,7 +46,6 @@ impl Client {
     }
 
     fn admin_of(api: TestApi) -> Self {
-        api.record(Command::RaiseLevel { level: Level::ACCESS });
         Self { api, authorization: ANN.to_owned() }
     }
 
@@ -142,14 +143,13 @@ fn expect_code(response: Response, status: u16, code: &str) -> String {
     body["message"].as_str().unwrap().to_owned()
 }
 
-/// An agent of a level that gets the passwords of users. Its logs and files are the `Authorization` header that it has
-/// received. It reports traffic for both scopes.
-struct OldAgent {
+/// An agent whose logs and files are the `Authorization` header that it has received. It reports traffic for both scopes.
+struct FakeAgent {
     http: String,
     _stop: DropGuard,
 }
 
-impl OldAgent {
+impl FakeAgent {
     async fn start() -> Self {
         let echo = async |headers: HeaderMap| format!("{:?}\n", headers.get("authorization"));
         let app = |app| platformd::protocol::AppTraffic { app, ..Default::default() };
@@ -161,6 +161,8 @@ impl OldAgent {
             .route("/v1/usage", get(move || std::future::ready(usage.clone())));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (http, stop) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
+        let access = MasterAccess { security: Security::off(), token_digest: Some(AGENT_DIGEST.to_owned()) };
+        let router = access.guard(router, AgentClients::Nobody, stop.clone());
         platformd::env::spawn(serve(listener, router, 16, stop.clone()));
         Self { http, _stop: stop.drop_guard() }
     }
@@ -168,12 +170,9 @@ impl OldAgent {
     /// Lets all agents be this server. Call it after the last [`Client::run`].
     fn register(&self, api: &TestApi) {
         for row in api.state().agents.values() {
-            let info = Box::new(AgentInfo {
-                http: self.http.clone(),
-                level: Level::V0_2,
-                ..AgentInfo::clone(&row.info)
-            });
-            api.record(Command::RegisterAgent { info, held_ports: Default::default(), identity_token: None });
+            let info = Box::new(AgentInfo { http: self.http.clone(), ..AgentInfo::clone(&row.info) });
+            let identity_token = Some(AGENT_DIGEST.to_owned());
+            api.record(Command::RegisterAgent { info, held_ports: Default::default(), identity_token });
         }
     }
 }

@@ -5,7 +5,6 @@ use super::*;
 #[tokio::test]
 async fn shows_only_quotas_that_limit_the_scope() {
     let ann = Client::admin();
-    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
     for role in ["*", "shop", "shop%2Feu", "shop%2Feu%2Fweb", "shop%2Fus", "shopping"] {
         ann.put(&format!("/v1/quotas/{role}"), json!({})).await.expect_status(200);
     }
@@ -17,7 +16,6 @@ async fn shows_only_quotas_that_limit_the_scope() {
 #[tokio::test]
 async fn deployer_cannot_use_more_memory_than_the_quota_counts() {
     let ann = Client::admin();
-    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
     let shop = ann.shop_deployer().await;
     let unlimited = |id| with(container(id), "/resourceLimits", json!({"mem": "unlimited"}));
     shop.run(unlimited("/shop/earlier")).await;

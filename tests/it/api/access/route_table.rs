@@ -40,7 +40,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn new(agent: &OldAgent) -> Self {
+    async fn new(agent: &FakeAgent) -> Self {
         let ann = Client::admin();
         let scoped_deployer = ann.shop_deployer().await;
         let neighbour = ann.client("neighbour", "deployer", Some("/shopping")).await;
@@ -201,7 +201,7 @@ fn is_refusal(response: &Response) -> bool {
 
 #[tokio::test]
 async fn refuses_every_route_without_valid_credentials_or_role() {
-    let agent = OldAgent::start().await;
+    let agent = FakeAgent::start().await;
     let cluster = Cluster::new(&agent).await;
     let (nobody, wrong) = (cluster.ann.with(""), cluster.ann.with("Bearer pdt_wrong"));
     let mut public = Vec::new();
@@ -232,7 +232,7 @@ async fn refuses_every_route_without_valid_credentials_or_role() {
 
 #[tokio::test]
 async fn every_read_shows_only_the_scope() {
-    let agent = OldAgent::start().await;
+    let agent = FakeAgent::start().await;
     let cluster = Cluster::new(&agent).await;
     let mut filtered = 0;
     for route in routes().iter().filter(|route| is_read(route) && route.permission != Permission::Public) {
@@ -272,8 +272,7 @@ async fn every_read_shows_only_the_scope() {
 /// The cluster has nothing but the scope, so that all answers must be equal.
 #[tokio::test]
 async fn every_read_shows_the_scope_what_it_shows_an_admin() {
-    let (agent, ann) = (OldAgent::start().await, Client::admin());
-    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
+    let (agent, ann) = (FakeAgent::start().await, Client::admin());
     let shop = ann.shop_deployer().await;
     let mut objects = Objects::create(&shop, INSIDE).await;
     let created = shop.post("/v2/apps", container("/shop/new")).await.expect_status(201);
@@ -283,9 +282,7 @@ async fn every_read_shows_the_scope_what_it_shows_an_admin() {
     let mut differences = Vec::new();
     let mut compare = async |path: &str| {
         let (own, of_ann) = (shop.get(path).await, ann.get(path).await);
-        // An old agent repeats the credentials that it has got in place of output.
-        let is_output = path.contains("/logs") || path.contains("/files");
-        if own.status != of_ann.status || (own.text != of_ann.text && !is_output) {
+        if own.status != of_ann.status || own.text != of_ann.text {
             differences.push(format!("{path}\n  {}\n  {}", own.text, of_ann.text));
         }
     };
@@ -313,7 +310,7 @@ async fn every_read_shows_the_scope_what_it_shows_an_admin() {
 
 #[tokio::test]
 async fn every_change_stays_in_the_scope() {
-    let agent = OldAgent::start().await;
+    let agent = FakeAgent::start().await;
     let mut cluster = Cluster::new(&agent).await;
     let mut changes = 0;
     for route in routes().iter().filter(|route| !is_read(route) && route.permission == Permission::Deploy) {
@@ -339,7 +336,7 @@ async fn every_change_stays_in_the_scope() {
 
 #[tokio::test]
 async fn admin_token_may_make_every_change() {
-    let agent = OldAgent::start().await;
+    let agent = FakeAgent::start().await;
     let cluster = Cluster::new(&agent).await;
     for route in routes().iter().filter(|route| !is_read(route) && route.permission != Permission::Public) {
         let response = cluster.outside.request(route).send(&cluster.admin).await;

@@ -8,7 +8,7 @@ use super::*;
 #[tokio::test]
 async fn no_spelling_of_a_path_leaves_the_scope() {
     let ann = Client::admin();
-    let (task, agent) = (ann.run(container("/shopping/web")).await, OldAgent::start().await);
+    let (task, agent) = (ann.run(container("/shopping/web")).await, FakeAgent::start().await);
     agent.register(&ann.api);
     let shop = ann.shop_deployer().await;
     let index = ann.api.state().index;

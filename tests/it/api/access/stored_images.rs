@@ -14,12 +14,6 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn admin() -> Client {
-    let ann = Client::admin();
-    ann.api.record(Command::RaiseLevel { level: Level::V0_3 });
-    ann
-}
-
 /// The result is as large as the content.
 fn gzip(content: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
@@ -82,7 +76,7 @@ impl Client {
 
 #[tokio::test]
 async fn scope_can_neither_see_nor_use_nor_replace_the_image_of_another() {
-    let ann = admin();
+    let ann = Client::admin();
     let (shop, other) = (ann.shop_deployer().await, ann.client("other", "deployer", Some("/shopping")).await);
     let theirs = other.push("/shopping/web", &[b"base", b"private"]).await;
     let before = ann.api.state().stored_images.clone();
@@ -120,7 +114,7 @@ async fn scope_can_neither_see_nor_use_nor_replace_the_image_of_another() {
 
 #[tokio::test]
 async fn shows_a_configuration_only_to_those_who_can_run_its_image() {
-    let ann = admin();
+    let ann = Client::admin();
     let (shop, other) = (ann.shop_deployer().await, ann.client("other", "deployer", Some("/shopping")).await);
     for app in ["/shop/web", "/shop/worker"] {
         shop.push(app, &[b"base", b"own"]).await;
@@ -145,7 +139,7 @@ async fn shows_a_configuration_only_to_those_who_can_run_its_image() {
 
 #[tokio::test]
 async fn keeps_nothing_of_a_wrong_or_cut_upload() {
-    let (ann, content) = (admin(), vec![7; 600_000]);
+    let (ann, content) = (Client::admin(), vec![7; 600_000]);
     let (digest, whole) = (Digest::of(&content), gzip(&content));
     let wrong =
         [content.clone(), whole[..whole.len() - 1].to_vec(), [&whole[..], b"x"].concat(), gzip(b"x"), vec![]];
@@ -164,7 +158,7 @@ async fn keeps_nothing_of_a_wrong_or_cut_upload() {
 
 #[tokio::test]
 async fn full_store_deletes_the_oldest_versions_but_never_a_current_one() {
-    let ann = admin();
+    let ann = Client::admin();
     ann.put("/v1/settings/image-store-size", json!({"value": "1M"})).await.expect_status(200);
     let (mut names, mut versions) = (Vec::new(), Vec::new());
     for byte in 0..3 {
@@ -185,7 +179,7 @@ async fn full_store_deletes_the_oldest_versions_but_never_a_current_one() {
 
 #[tokio::test]
 async fn image_that_nothing_names_expires_a_day_after_its_latest_push() {
-    let ann = admin();
+    let ann = Client::admin();
     let mut names = Vec::new();
     for layer in ["earlier", "current", "job", "unnamed", "pushed again"] {
         names.push(ann.push("/web", &[layer.as_bytes()]).await);
@@ -207,37 +201,22 @@ async fn image_that_nothing_names_expires_a_day_after_its_latest_push() {
 
 #[tokio::test]
 async fn places_an_image_only_on_its_architecture() {
-    let ann = admin();
-    let register = |host: &str, architecture, level| {
+    let ann = Client::admin();
+    let register = |host: &str, architecture| {
         ann.api.agent(host);
         let known = Arc::clone(&ann.api.state().agents.get(&AgentId::new(host)).unwrap().info);
-        let info = Box::new(AgentInfo { has_docker: true, architecture, level, ..AgentInfo::clone(&known) });
+        let info = Box::new(AgentInfo { has_docker: true, architecture, ..AgentInfo::clone(&known) });
         ann.api.record(Command::RegisterAgent { info, held_ports: Default::default(), identity_token: None });
     };
-    register("intel", Some(Architecture::Amd64), Level::V0_3);
-    register("old", None, Level::MEASUREMENTS);
+    register("intel", Some(Architecture::Amd64));
     let image = ann.push("/web", &[b"layer"]).await;
     ann.post("/v2/apps", running("/web", &image)).await.expect_status(201);
     ann.api.create_pending("/web");
     let explanation = ann.get("/v2/apps/web/explain").await.expect_status(200).text;
-    for part in ["has another architecture than the image (amd64; the image is for arm64)", "too old"] {
-        assert!(explanation.contains(part), "{explanation}");
-    }
-    register("arm", Some(Architecture::Arm64), Level::V0_3);
+    let reason = "has another architecture than the image (amd64; the image is for arm64)";
+    assert!(explanation.contains(reason), "{explanation}");
+    register("arm", Some(Architecture::Arm64));
     let (state, app) = (ann.api.state(), platformd::domain::AppId::parse("/web").unwrap());
     let targets = platformd::scheduler::every_agent_targets(&state, &state.current(&app).unwrap().spec);
     assert_eq!(Vec::from_iter(targets), [&AgentId::new("arm")]);
-}
-
-#[tokio::test]
-async fn waits_for_the_level() {
-    let ann = Client::admin();
-    let image = admin().push("/web", &[b"layer"]).await;
-    for response in [
-        ann.post("/v1/images", announcement("/web", &[b"layer"])).await,
-        ann.upload(Digest::of(b"layer"), gzip(b"layer")).await,
-        ann.post("/v2/apps", running("/web", &image)).await,
-    ] {
-        assert!(!response.status.is_success() && response.text.contains("level 6"), "{}", response.text);
-    }
 }

@@ -112,14 +112,6 @@ async fn refuses_invalid_tokens() {
     assert_eq!(ann.api.state().tokens.len(), 1);
 }
 
-#[tokio::test]
-async fn creates_no_token_before_all_masters_are_upgraded() {
-    let ann = Client { api: TestApi::with_credentials(USERS), authorization: ANN.to_owned() };
-    let refused = ann.post("/v1/tokens", json!({"name": "ci", "role": "viewer"})).await.expect_status(503);
-    assert!(refused.text.contains("level 3"), "{}", refused.text);
-    assert!(ann.api.state().tokens.is_empty());
-}
-
 fn viewer_row() -> TokenRow {
     TokenRow {
         name: "shop-viewer".into(),
@@ -209,16 +201,15 @@ async fn ends_streams_and_blocking_queries_at_revocation_and_expiry() {
 }
 
 #[tokio::test]
-async fn forwards_no_token_to_agent_that_gets_passwords() {
-    let (ann, agent) = (Client::admin(), OldAgent::start().await);
+async fn passes_no_credentials_on_to_agent() {
+    let (ann, agent) = (Client::admin(), FakeAgent::start().await);
     let path = format!("/v1/tasks/{}/logs", ann.run(container("/shop/web")).await);
     agent.register(&ann.api);
     let client = ann.shop_deployer().await;
     let basic = client.with(&format!("Basic {}", BASE64.encode(format!("ann:{}", client.token()))));
-    for client in [client, basic] {
+    for client in [client, basic, ann] {
         assert_eq!(client.get(&path).await.expect_status(200).text, "None\n");
     }
-    assert!(ann.get(&path).await.text.contains("Some("));
 }
 
 #[tokio::test]

@@ -73,13 +73,8 @@ async fn refuses_a_subscription_with_one_error_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn needs_the_leader_and_its_level() {
+async fn needs_the_leader() {
     let call = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": {"name": "n", "user": ""}}});
-    let old = Cluster::at_level(Level::INGRESS).await;
-    assert!(
-        !old.api.post(PATH, call.clone()).await.status.is_success() && old.api.state().frameworks.is_unused()
-    );
-
     let leadership = Leadership { term: 1, is_leader: false, leader: Some(master(2, "10.0.0.2:8080")) };
     let standby = TestApi::with(master(1, "10.0.0.1:8080"), leadership);
     let response = standby.post(PATH, call.clone()).await.expect_status(307);

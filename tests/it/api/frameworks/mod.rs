@@ -15,7 +15,7 @@ use axum::body::Body;
 use axum::http::Request;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use platformd::domain::{AgentId, FileContent, FrameworkId, Level, TaskId, TaskState, TaskStatus};
+use platformd::domain::{AgentId, FileContent, FrameworkId, TaskId, TaskState, TaskStatus};
 use platformd::mesos::split_record;
 use platformd::scheduler::IneligibleAgents;
 use platformd::service::frameworks::{FrameworkAgents, FrameworkLimits};
@@ -73,11 +73,7 @@ async fn settle() {
 impl Cluster {
     /// With the agents `h1` and `h2`.
     async fn start() -> Self {
-        Self::at_level(Level::LATEST).await
-    }
-
-    async fn at_level(level: Level) -> Self {
-        let leader = Leader::start(level).await;
+        let leader = Leader::start().await;
         let (api, agents, stop) = (leader.api.clone(), Arc::new(Agents::default()), CancellationToken::new());
         tokio::spawn(Arc::clone(&api.frameworks).run(
             agents.clone(),

@@ -152,7 +152,7 @@ async fn undo_takes_back_a_database_that_has_not_run() {
 
 #[tokio::test]
 async fn undo_finishes_the_upgrade_of_a_kept_app_outside_a_project() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     let define = |shop: &Shop, tag: u32| {
         let volume = json!({"containerPath": "/data", "hostPath": "/srv/db", "mode": "RW"});
         let db = json!({
@@ -178,7 +178,7 @@ async fn undo_finishes_the_upgrade_of_a_kept_app_outside_a_project() {
 
 #[tokio::test]
 async fn undo_keeps_a_new_database_that_has_started() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.begin(1).await;
     shop.run_until_migration();
     let db = shop.started("db");

@@ -33,7 +33,7 @@ fn plain_apps() -> Vec<Value> {
 }
 
 async fn from_json(apps: &[Value]) -> Shop {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.write("shop.json", &json!(apps).to_string());
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
     assert_eq!(shop.run_with(&RUNS)[0], 1);
@@ -159,7 +159,7 @@ async fn migration_is_not_finished_while_it_waits_for_its_wiped_database() {
 #[tokio::test]
 async fn run_that_has_begun_before_a_wipe_does_not_count() {
     for is_first_deployment in [true, false] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         shop.write("shop.json", &json!(plain_apps()).to_string());
         shop.expect("deploy shop.json -d", &["exit 0"]).await;
         if !is_first_deployment {

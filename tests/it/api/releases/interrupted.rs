@@ -126,7 +126,7 @@ async fn asks_in_a_session_without_a_controlling_terminal() {
 
 #[tokio::test]
 async fn group_stops_its_running_migration_first() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define_in_json(&shop, 1);
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
     shop.run_until_migration();
@@ -271,7 +271,7 @@ async fn migration_waits_for_a_database_that_another_command_replaces() {
 
 #[tokio::test]
 async fn group_stops_a_replaced_run_before_its_database() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define_in_json(&shop, 1);
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
     shop.run_until_migration();
@@ -321,7 +321,7 @@ async fn release_lets_a_running_migration_finish_before_it_upgrades_the_database
 
 #[tokio::test]
 async fn forced_release_from_json_says_that_it_stops_a_migration() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define_in_json(&shop, 1);
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
     shop.run_until_migration();

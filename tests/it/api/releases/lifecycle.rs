@@ -10,7 +10,7 @@ const CHECK: &str = "healthcheck: {test: 'true', interval: 1s}";
 
 impl Shop {
     pub(super) fn of(services: &str) -> Self {
-        let shop = Self::at(Level::LATEST);
+        let shop = Self::new();
         shop.define(services);
         shop
     }
@@ -201,25 +201,6 @@ async fn number_of_replicas_goes_with_its_key_and_a_scaled_one_stays() {
 }
 
 #[tokio::test]
-async fn unchanged_file_gains_its_meaning_without_a_restart() {
-    let mut shop = Shop::at(Level::V0_3);
-    shop.write("empty.db", "");
-    shop.write("storage/logs/.gitignore", "*");
-    shop.define(
-        "  db: {image: db, restart: 'no', scale: 2, volumes: ['./storage:/a', './empty.db:/b', './none:/c:ro']}
-  seed: {image: seed, restart: 'no', container_name: seed, depends_on: [db]}",
-    );
-    assert!(shop.begin(1).await.contains("mean what they did in 0.3.0"));
-    shop.run_with(&[("seed", 0)]);
-    let before = ["db", "seed"].map(|it| shop.started(it));
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
-    shop.expect("deploy . --dry-run --exit-code", &["exit 0"]).await;
-    shop.release(1, "").await;
-    assert!(shop.spec("seed").lifecycle.is_singleton && shop.spec("db").restart_policy().is_some());
-    assert_eq!(["db", "seed"].map(|it| shop.started(it)), before);
-}
-
-#[tokio::test]
 async fn warns_at_the_line_of_each_key_without_effect() {
     let keys = [
         "annotations: {a: b}",
@@ -312,7 +293,7 @@ const ADMIN: &str = "  admin: {image: 'admin:$TAG', restart: always, depends_on:
 #[tokio::test]
 async fn rollback_of_one_service_reaches_its_version_and_names_the_failure_of_the_migration() {
     for (other, code) in [(ADMIN, 1), ("", 1), ("", 0)] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         shop.add_services(other);
         shop.release(1, "").await;
         shop.release(2, "").await;
@@ -332,7 +313,7 @@ async fn rollback_of_one_service_reaches_its_version_and_names_the_failure_of_th
 #[tokio::test]
 async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_failure() {
     for other in [ADMIN, ""] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         shop.add_services(other);
         shop.release(1, "").await;
         shop.begin(2).await;

@@ -44,16 +44,6 @@ async fn empty_file_stays_a_copy_where_data_would_be_refused() {
 }
 
 #[tokio::test]
-async fn waits_for_the_agents_of_the_project_only() {
-    let mut shop = Shop::of("  web: {image: web}");
-    shop.release(1, "").await;
-    shop.cluster.record(vec![an_agent("old").level(Level::V0_3).register()]);
-    shop.define("  web: {image: web, volumes: ['./data:/data']}");
-    shop.expect("deploy . --dry-run", &["seed"]).await;
-    shop.expect("deploy . --dry-run --name other", &["until the agent on old", "exit 0"]).await;
-}
-
-#[tokio::test]
 async fn accepts_a_shared_env_file_and_names_overlap_for_replicas() {
     let services: String =
         (0..9).map(|at| format!("  s{at}: {{image: web, env_file: keys.env}}\n")).collect();
@@ -74,7 +64,6 @@ async fn stored_files_belong_to_their_scope_and_to_no_architecture() {
         let image = Some(format!("cluster.invalid/{path}/compose:amd64-0123456789abcdef0123"));
         spec.container.as_mut().unwrap().volumes = vec![Volume { image, ..Volume::default() }];
         assert_eq!(confinement::violations(&access, &spec).len(), violations);
-        let needed = spec.needed_capabilities();
-        assert_eq!((needed.architecture, needed.level), (None, Level::V0_4));
+        assert_eq!(spec.needed_capabilities().architecture, None);
     }
 }

@@ -29,7 +29,7 @@ fn json_group(path: &str) -> Value {
 }
 
 async fn released() -> Shop {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define(&shop);
     shop.release(1, "").await;
     shop
@@ -113,7 +113,7 @@ async fn running_migration_goes_on_if_it_would_not_run_again() {
 
 #[tokio::test]
 async fn migration_that_a_request_leaves_out_is_failed_until_it_has_run() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     for (file, runs) in [
         (json_group("/srv/a"), 1),
         (json_group("/srv/b"), 1),
@@ -263,7 +263,7 @@ async fn asks_on_a_terminal_before_a_migration_runs_again() {
 
 #[tokio::test]
 async fn migration_does_not_run_while_its_moved_database_is_stopped() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     let deploy = async |shop: &mut Shop, path: &str| {
         shop.write("shop.json", &json_group(path).to_string());
         shop.expect("deploy shop.json -d", &["exit 0"]).await
@@ -299,7 +299,7 @@ async fn new_version_is_warned_of_a_missing_run_unless_the_database_goes_back() 
 
 #[tokio::test]
 async fn app_that_is_no_migration_any_more_lacks_no_run() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     let mut service = json_group("/srv/b");
     service["apps"][1].as_object_mut().unwrap().remove("completion");
     for file in [json_group("/srv/a"), json_db("/srv/b"), service] {

@@ -65,7 +65,7 @@ async fn wait_reports_a_failed_release_until_the_next_one() {
             "  web: {{image: 'web:{web}', restart: always}}\n  worker: {{image: 'worker:{worker}', restart: always}}"
         ));
     };
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define(&shop, 1, 1);
     shop.release(1, "").await;
     define(&shop, 1, 2);
@@ -93,7 +93,7 @@ async fn wait_reports_the_rollback_that_follows_a_failed_release() {
 
 #[tokio::test]
 async fn wait_expects_a_pruned_service_to_be_deleted() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.add_services(WORKER);
     shop.release(1, "").await;
     shop.add_services("");
@@ -158,7 +158,7 @@ async fn wait_follows_a_pruned_service_but_does_not_succeed_for_a_deleted_name()
         ("deploy . --prune", "shop/worker", false),
         ("delete shop", "shop", false),
     ] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         shop.add_services(WORKER);
         shop.release(1, "").await;
         shop.add_services("");
@@ -201,7 +201,7 @@ pub(super) fn define_in_json(shop: &Shop, tag: u32) {
 #[tokio::test]
 async fn json_without_instances_starts_what_a_failed_first_migration_has_held_back() {
     for (failing, failures) in [("migrate", 1), ("migrate", 2), ("seed", 1)] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         for tag in 0..failures {
             define_in_json(&shop, tag);
             shop.expect("deploy shop.json -d", &["exit 0"]).await;
@@ -218,7 +218,7 @@ async fn json_without_instances_starts_what_a_failed_first_migration_has_held_ba
 #[tokio::test]
 async fn json_without_instances_says_that_it_leaves_stopped_what_a_user_has_stopped() {
     for (has_run, stopped) in [(true, "shop/web"), (true, "shop"), (false, "shop"), (false, "shop/web")] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         define_in_json(&shop, 1);
         shop.expect("deploy shop.json -d", &["exit 0"]).await;
         if has_run {
@@ -256,7 +256,7 @@ async fn rollback_restores_a_migration_that_was_deployed_stopped_unless_it_has_o
     for (exits, restored) in
         [(&[1][..], "migrate 3"), (&[1, 1], "migrate 3"), (&[1, 0], "migrate 2"), (&[0, 1], "migrate 2")]
     {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         // Stopping a project leaves a finished migration as it is.
         define_in_json(&shop, 1);
         shop.expect("deploy shop.json -d", &["exit 0"]).await;
@@ -280,7 +280,7 @@ async fn rollback_restores_a_migration_that_was_deployed_stopped_unless_it_has_o
 #[tokio::test]
 async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_succeeded() {
     for end in ["fails", "is replaced", "is stopped"] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         let deploy = async |shop: &mut Shop, tag: u32, flags: &str| {
             define_in_json(shop, tag);
             shop.change(&format!("deploy shop.json{flags}"), &[]).await;
@@ -313,7 +313,7 @@ async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_s
 
 #[tokio::test]
 async fn rollback_fails_while_a_service_without_data_has_used_up_its_restarts() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.add_services("  api: {image: api, restart: 'no', ports: ['81']}\n");
     for tag in [1, 2] {
         shop.release(tag, "").await;
@@ -328,7 +328,7 @@ async fn rollback_fails_while_a_service_without_data_has_used_up_its_restarts() 
 
 #[tokio::test]
 async fn rollback_to_the_oldest_listed_release_looks_at_its_other_services() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     for tag in 1..=20 {
         shop.release(tag, "").await;
     }
@@ -341,7 +341,7 @@ async fn rollback_to_the_oldest_listed_release_looks_at_its_other_services() {
 #[tokio::test]
 async fn rollback_skips_a_release_whose_migration_never_ran_unless_that_was_turned_off() {
     for (stopped, restored) in [(&["shop", "shop/migrate"][..], "web 1"), (&["shop/migrate"], "web 2")] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         for tag in 1..=3 {
             let migration =
                 json!({"id": "migrate", "cmd": format!("migrate {tag}"), "completion": "required"});

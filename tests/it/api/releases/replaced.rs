@@ -60,7 +60,7 @@ async fn start_that_replaces_a_stop_still_needs_the_migration() {
 
 #[tokio::test]
 async fn service_that_was_just_deleted_does_not_return_without_its_migration() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     // The deleted service would still have its port.
     shop.write("compose.yaml", &COMPOSE.replace(r#"["8000:8000"]"#, "[]"));
     shop.release(1, "").await;
@@ -187,7 +187,7 @@ async fn release_that_leaves_both_stopped_does_not_let_the_service_start_alone()
     shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
 
     // A migration that never had instances is turned off.
-    let mut unused = Shop::at(Level::LATEST);
+    let mut unused = Shop::new();
     unused.write("compose.yaml", &std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap());
     unused.release(1, "").await;
     unused.change("start shop/web", &[]).await;
@@ -196,7 +196,7 @@ async fn release_that_leaves_both_stopped_does_not_let_the_service_start_alone()
 #[tokio::test]
 async fn repeated_rollback_finishes_one_that_was_cancelled() {
     for command in ["rollback shop", "rollback shop --to 1", "rollback shop/web --to 1"] {
-        let mut shop = Shop::at(Level::LATEST);
+        let mut shop = Shop::new();
         shop.write("compose.yaml", &COMPOSE.replacen("image: web:", "image: migrate:", 1));
         shop.release(1, "").await;
         shop.release(2, "").await;
@@ -229,7 +229,7 @@ async fn advises_users_of_json_about_stopped_apps() {
         let apps = json!([{"id": "/data/db", "cmd": "db"}, {"id": "/shop", "apps": [migrate, web]}]);
         shop.write("shop.json", &apps.to_string());
     };
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     define(&shop, 1);
     shop.change("deploy shop.json", &[]).await;
     shop.change("stop data/db", &[]).await;

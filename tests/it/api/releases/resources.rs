@@ -12,8 +12,8 @@ services:
 ";
 
 impl Shop {
-    async fn without_reservations(level: Level) -> Self {
-        let mut shop = Self::at(level);
+    async fn without_reservations() -> Self {
+        let mut shop = Self::new();
         shop.write("compose.yaml", SERVICES);
         shop.change("deploy .", &[]).await;
         shop
@@ -32,9 +32,12 @@ impl Shop {
 
 #[tokio::test]
 async fn new_cpu_target_counts_against_the_limit_or_one_core() {
-    let mut shop = Shop::without_reservations(Level::V0_3).await;
+    let mut shop = Shop::without_reservations().await;
     shop.expect("autoscale shop/web --max 4 --cpu 70", &["exit 0"]).await;
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    // As 0.3.0 has stored it.
+    let mut policy = shop.cluster.state.apps.get(&id("web")).unwrap().autoscaling.unwrap();
+    policy.ignores_placeholder = false;
+    shop.cluster.record(vec![Command::SetAutoscaling { app: id("web"), policy: Some(policy) }]);
     for (service, target, percent) in [("web", 70, 1000), ("web", 60, 10), ("web", 60, 10), ("api", 70, 20)] {
         shop.expect(&format!("autoscale shop/{service} --max 5 --cpu {target}"), &["exit 0"]).await;
         assert_eq!(shop.percent_at_a_tenth_of_a_core(service), Some(percent), "{service} {target}");
@@ -43,7 +46,7 @@ async fn new_cpu_target_counts_against_the_limit_or_one_core() {
 
 #[tokio::test]
 async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
-    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    let mut shop = Shop::without_reservations().await;
     let task = shop.cluster.state.instances.get(&shop.started("api")[0]).unwrap().task.clone().unwrap();
     let exit = Some(Exit { out_of_memory: true, ..Exit::default() });
     let status = TaskStatus { exit, ..TaskStatus::new(TaskState::Failed, shop.cluster.now(), "killed") };
@@ -60,7 +63,7 @@ async fn kill_for_memory_needs_attention_until_the_limit_is_raised() {
 
 #[tokio::test]
 async fn status_shows_limits_instead_of_placeholders() {
-    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    let mut shop = Shop::without_reservations().await;
     shop.expect("status shop/api", &["none reserved\nLimits:       0.5 CPUs, 128 MiB for each instance"])
         .await;
     shop.expect("status shop/web", &["none reserved\nLimits:       none"]).await;
@@ -69,7 +72,7 @@ async fn status_shows_limits_instead_of_placeholders() {
 
 #[tokio::test]
 async fn rebalance_spreads_replicas_that_reserve_nothing() {
-    let mut shop = Shop::without_reservations(Level::LATEST).await;
+    let mut shop = Shop::without_reservations().await;
     shop.cluster.record(vec![an_agent("a2").with_proxy().register()]);
     shop.change("scale shop/web 3", &[]).await;
     shop.expect("rebalance", &["Nothing to move"]).await;

@@ -52,11 +52,9 @@ async fn rollback_just_after_a_restore_runs_the_migration() {
 
 #[tokio::test]
 async fn what_never_worked_is_no_release() {
-    let mut shop = Shop::at(Level::V0_3);
-    shop.edit(1, "");
-    shop.expect("deploy . -d", &["exit 0"]).await;
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
-    shop.edit(2, "");
+    let mut shop = Shop::new();
+    shop.create_without_release().await;
+    shop.define("  web: {image: 'web:2', restart: always}");
     shop.change("deploy . --force", &[]).await;
     assert_eq!(shop.results().await.len(), 1);
     shop.expect("rollback shop", &["no earlier release that worked"]).await;

@@ -57,7 +57,7 @@ impl Shop {
 
 #[tokio::test]
 async fn stores_each_variable_that_contains_a_secret_as_one() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.write("compose.yaml", HIDDEN);
     shop.set_password("hunter1");
     assert!(!shop.hides("deploy . -d", &[]).await.contains("Warning"));
@@ -69,7 +69,7 @@ async fn stores_each_variable_that_contains_a_secret_as_one() {
 
 #[tokio::test]
 async fn warns_about_a_readable_secret_and_prints_it_in_no_difference() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     let service = |(at, keys): (usize, &&str)| {
         format!(
             "  s{at}: {{image: 'a:1', restart: always, {}}}\n",
@@ -97,18 +97,18 @@ async fn warns_about_a_readable_secret_and_prints_it_in_no_difference() {
 }
 
 #[tokio::test]
-async fn restarts_nothing_to_hide_what_an_earlier_release_has_stored() {
-    let mut shop = Shop::at(Level::V0_3);
+async fn restarts_nothing_to_hide_what_an_earlier_deployment_has_stored() {
+    let mut shop = Shop::new();
     let keys = "command: ['${DB_PASSWORD}'], environment: {CONN: 'u/${DB_PASSWORD}'}";
-    shop.write("compose.yaml", &format!("name: shop\nservices: {{db: {{image: 'a:1', {keys}}}}}"));
-    shop.set_password("hunter1");
+    let text = format!("name: shop\nservices: {{db: {{image: 'a:1', {keys}}}}}");
+    shop.write("compose.yaml", &text.replace("${DB_PASSWORD}", "hunter1"));
     shop.hides("deploy . -d", &[]).await;
     let db = shop.started("db");
-    shop.cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    shop.write("compose.yaml", &text);
     shop.set_password("hunter2");
     shop.hides("deploy . --dry-run", &["/env/CONN: \"(hidden)\""]).await;
     shop.set_password("hunter1");
-    shop.hides("deploy . --dry-run --exit-code", &[]).await;
+    shop.hides("deploy . --dry-run", &[]).await;
     shop.hides("deploy . -d", &["change its value to hide it"]).await;
     assert_eq!(shop.started("db"), db);
 }

@@ -23,7 +23,7 @@ impl Shop {
 
     /// Each release has this number of instances of the migration, and changes both apps.
     async fn with_releases(instances: &[u32]) -> Self {
-        let mut shop = Self::at(Level::LATEST);
+        let mut shop = Self::new();
         for (tag, instances) in (1..).zip(instances) {
             shop.define_pair(tag, *instances, tag);
             shop.change("deploy shop.json", &[]).await;
@@ -39,7 +39,7 @@ impl Shop {
 
 /// Release 2 has changed the migration while the whole project was stopped.
 async fn shop_deployed_stopped() -> Shop {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.deploy_json(1).await;
     // Stopping a project leaves a finished migration as it is.
     for name in ["shop", "shop/migrate"] {

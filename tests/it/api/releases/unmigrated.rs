@@ -190,7 +190,7 @@ async fn project_goes_back_without_a_service_that_never_had_its_migration() {
 
 #[tokio::test]
 async fn project_does_not_keep_the_waiting_version_of_a_stopped_writer() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     shop.add_services(&NEW_SERVICE.replace("image: new", "image: 'new:$TAG', volumes: ['data:/data']"));
     shop.release(1, "").await;
     shop.change("stop shop/new", &[]).await;
@@ -230,7 +230,7 @@ async fn start_after_a_rollback_does_not_run_the_earlier_version_of_a_stopped_mi
 
 #[tokio::test]
 async fn stopped_service_goes_back_to_a_version_that_has_worked_after_its_migration_was_repaired() {
-    let mut shop = Shop::at(Level::LATEST);
+    let mut shop = Shop::new();
     let services = |migration: u32| {
         format!(
             "  migrate: {{image: 'migrate:{migration}'}}
