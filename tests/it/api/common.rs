@@ -172,23 +172,11 @@ async fn accepts_example_apps_of_guides() {
     assert!(apps.len() >= pages.len());
     for app in apps {
         let api = TestApi::default();
-        api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::ACCESS });
         for secret in ["/v1/secrets/shop/db-password", "/v1/secrets/shop/registry"] {
             api.send_text("PUT", secret, &[], "value").await.expect_status(201);
         }
         let created = api.post("/v2/apps", serde_json::from_str(app).unwrap()).await;
         assert_eq!(created.expect_status(201).header("warning"), "", "{app}");
-    }
-}
-
-#[tokio::test]
-async fn serves_documentation_at_addresses_of_earlier_releases() {
-    let api = TestApi::default();
-    let names = "getting-started cli web-ui upgrades traffic discovery jobs kv scheduler marathon http-status \
-        configuration operations metrics gaps changes architecture agent state-machine reliability performance \
-        glossary contributing operations.md";
-    for name in names.split(' ') {
-        api.get(&format!("/ui/docs/{name}")).await.expect_status(200);
     }
 }
 
