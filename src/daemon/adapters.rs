@@ -51,10 +51,6 @@ impl api::Members for Members {
         })
     }
 
-    fn level_of<'a>(&'a self, master: &'a Master) -> BoxFuture<'a, Option<Level>> {
-        Box::pin(self.0.level_of(master.node, &master.cluster))
-    }
-
     fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>> {
         Box::pin(async move {
             let replaced = self.0.replace_member(old, new).await;

@@ -126,7 +126,6 @@ pub async fn start_for_hosts(
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
-    registry.add_source(metrics::resilience::source(Arc::clone(&service), eligibility.clone()));
     registry.add_source(metrics::certificates::source(Arc::clone(&store), Arc::clone(&clock)));
     registry.add_source(metrics::volume_backups::source(Arc::clone(&store), Arc::clone(&clock)));
     registry.add_source(metrics::usage::source(Arc::clone(&store), dispatcher.measurements()));
@@ -240,7 +239,6 @@ pub async fn start_for_hosts(
         mesos_http: config.mesos_http,
         https: config.https,
         forwarded: Some(forwarded),
-        forwarding_over_http: api::ForwardingOverHttp::BelowLevel(Arc::clone(&store)),
     };
     let tasks = vec![
         supervisor.spawn("controllers", controllers.run(shutdown.clone())),
