@@ -6,7 +6,7 @@ use super::app_instances::{AppInstances, can_keep_running, health_check_count, r
 use super::kill_selection::victims;
 use super::migrations::final_failure;
 use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
-use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Level, Timestamp};
+use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Timestamp};
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
 /// Decides which instances to create and to stop for the current step, and finishes steps that have
@@ -74,8 +74,8 @@ impl StepPlanner<'_> {
         match (action.kind, self.state.current(&action.app)) {
             (ActionKind::Start, _) => true,
             // The app is removed when this step begins.
-            (ActionKind::Stop, Some(_)) if self.state.level() >= Level::V0_4 => false,
-            (ActionKind::Stop, _) => self.stop(&action.app),
+            (ActionKind::Stop, Some(_)) => false,
+            (ActionKind::Stop, None) => self.stop(&action.app),
             // The app was removed by a later deployment.
             (_, None) => true,
             // These would replace or stop the instances of lost agents.

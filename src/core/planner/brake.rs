@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::domain::{AgentId, Level, Timestamp};
+use crate::domain::{AgentId, Timestamp};
 use crate::state::{AgentAvailability, Brake, BrakeCause, ClusterState, Command, ReleaseReason};
 
 /// Agents that become unreachable within this time count as lost together.
@@ -58,7 +58,7 @@ fn engage(
 ) -> Option<Command> {
     let mut agents: BTreeSet<AgentId> =
         missing.timed_out.iter().filter(|id| !state.is_drained(id)).cloned().collect();
-    if agents.is_empty() || brake_time.is_zero() || state.level() < Level::RECOVERY {
+    if agents.is_empty() || brake_time.is_zero() {
         return None;
     }
     let recent = state.agents.iter().filter(|(id, row)| match row.availability {

@@ -3,16 +3,13 @@
 use super::Intent;
 use super::advance::StepPlanner;
 use super::rollout::REPLACED;
-use crate::domain::{AppId, AppVersion, InstanceId, Level};
+use crate::domain::{AppId, AppVersion, InstanceId};
 use crate::state::ClusterState;
 
 impl StepPlanner<'_> {
     /// Keeps a new version of a migration from working on the data beside an earlier run: its own, or that of a migration that
     /// needs it. Returns whether one has yet to stop.
     pub(super) fn stop_runs_before(&mut self, migration: &AppId) -> bool {
-        if self.state.level() < Level::V0_4 {
-            return false;
-        }
         let has_own_run = self.stop_earlier_runs(migration);
         self.stop_runs_that_need(migration) || has_own_run
     }
@@ -21,7 +18,7 @@ impl StepPlanner<'_> {
     /// and release their locks. They go on while the instances wait for an image, which may never come.
     pub(super) fn ready_to_replace(&mut self, app: &AppId, ids: Vec<InstanceId>) -> Vec<InstanceId> {
         let ids = self.ready_to_stop(ids);
-        let must_wait = !ids.is_empty() && self.state.level() >= Level::V0_4 && self.stop_runs_that_need(app);
+        let must_wait = !ids.is_empty() && self.stop_runs_that_need(app);
         if must_wait { Vec::new() } else { ids }
     }
 

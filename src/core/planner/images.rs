@@ -1,19 +1,19 @@
 //! Decides whether a new configuration of an app resolves its tags again, or keeps the digests of an earlier one.
 
 use crate::domain::image::PULLED_LABEL;
-use crate::domain::{AppId, Goal, ImageName, Level, PinnedImages, RunSpec, SpecVersion};
+use crate::domain::{AppId, Goal, ImageName, PinnedImages, RunSpec, SpecVersion};
 use crate::state::{ClusterState, InstanceRow};
 
-/// For a configuration that resolves its tags. `None` if it has none, or the cluster cannot store digests yet.
-fn unresolved(state: &ClusterState, spec: &RunSpec) -> Option<PinnedImages> {
+/// For a configuration that resolves its tags. `None` if it has none.
+fn unresolved(spec: &RunSpec) -> Option<PinnedImages> {
     let has_tag = |image: &str| ImageName::parse(image).is_some_and(|name| name.digest.is_none());
     let has_tags = spec.images().any(|docker| has_tag(&docker.image));
-    (has_tags && state.level() >= Level::V0_2).then(PinnedImages::default)
+    has_tags.then(PinnedImages::default)
 }
 
 /// For an edited or restarted configuration, which resolves its tags unless it has `keepImage`.
 pub(super) fn kept_or_unresolved(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<PinnedImages> {
-    let mut pinned = unresolved(state, spec)?;
+    let mut pinned = unresolved(spec)?;
     let row = state.apps.get(app).filter(|_| spec.upgrade.options.keeps_image());
     // The current version comes last and wins. It may have a mistyped name that never ran.
     let versions = row.into_iter().flat_map(|row| row.last_good.into_iter().chain([row.version]));

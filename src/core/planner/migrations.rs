@@ -93,7 +93,7 @@ pub fn migrations_to_retry<'a>(state: &'a ClusterState, edits: &[(AppId, Edit)])
     let mut retried = Vec::new();
     for (app, edit) in edits {
         let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { continue };
-        // Without `maxAttempts`, an unchanged definition runs nothing, as in 0.3.0, unless it has yet to have its first run.
+        // Without `maxAttempts`, an unchanged definition runs nothing, unless it has yet to have its first run.
         let is_repeated = current.spec.max_attempts().is_some() || state.is_migration_withheld(app);
         let (instances, repeats_failed_run) = match edit {
             Edit::Put(spec) | Edit::Update { spec, .. } => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::replaces_instances;
 use crate::domain::group::is_in_group;
-use crate::domain::{Action, ActionKind, AppId, AppVersion, Level, Plan, PortDemand, RunSpec, Scalar, Step};
+use crate::domain::{Action, ActionKind, AppId, AppVersion, Plan, PortDemand, RunSpec, Scalar, Step};
 use crate::state::{AppChange, ClusterState, DeploymentRow};
 
 /// Whether a later step of a running deployment deletes the app.
@@ -23,7 +23,7 @@ pub fn postpone_removals(
     let successors: Vec<&AppVersion> = replaced.filter_map(|change| change.content.as_deref()).collect();
     let removed = changes.iter().filter(|change| change.content.is_none());
     let removed: Vec<&AppVersion> = removed.filter_map(|change| state.current(&change.app)).collect();
-    if state.level() < Level::V0_4 || removed.is_empty() {
+    if removed.is_empty() {
         return BTreeSet::new();
     }
     // The same request again leaves the removals to the deployment that it has started.

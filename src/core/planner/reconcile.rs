@@ -12,7 +12,7 @@ use super::kill_selection::victims;
 use super::relocate::relocate;
 use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
-use crate::domain::{AppId, AppVersion, InstanceId, Level, Timestamp};
+use crate::domain::{AppId, AppVersion, InstanceId, Timestamp};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,7 +105,6 @@ fn awaits_stop_of_migration(state: &ClusterState, app: &AppId) -> bool {
             && state.app_instances(app).any(|row| row.is_live() && !is_unreachable(row))
     };
     is_stopping(app)
-        && state.level() >= Level::V0_4
         && state.is_running_service_with_data(app)
         && app.project().is_some()
         && state.apps_in_group(app.parent()).any(|it| is_stopping(it) && state.is_migration_of(it, app))
@@ -175,8 +174,7 @@ fn is_short_after_its_steps(state: &ClusterState, app: &AppId, app_instances: &A
     };
     let steps =
         state.app_deployments(app).flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
-    state.level() >= Level::V0_4
-        && state.current(app).is_some_and(is_short)
+    state.current(app).is_some_and(is_short)
         && !steps.flat_map(|step| &step.actions).any(|action| action.app == *app)
 }
 

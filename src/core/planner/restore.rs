@@ -9,7 +9,7 @@ use super::rollout::rollout_counts;
 use super::{SpecSource, change_app, next_version, plan_deployment};
 use crate::domain::Sorting as _;
 use crate::domain::{
-    Action, ActionKind, AppData, AppId, AppVersion, Level, Plan, RunSpec, SpecVersion, Step, Timestamp,
+    Action, ActionKind, AppData, AppId, AppVersion, Plan, RunSpec, SpecVersion, Step, Timestamp,
 };
 use crate::state::{
     AppChange, ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment,
@@ -26,7 +26,6 @@ pub fn rollback_target<'a>(
     app: &AppId,
 ) -> Option<(SpecVersion, &'a AppVersion)> {
     let is_possible = !deployment.is_rollback
-        && (deployment.changes.len() == 1 || state.level() >= Level::V0_3)
         && state.current(app)?.spec.upgrade.options.has_auto_rollback()
         && deployment.changes.iter().any(|change| change.app == *app);
     last_good(state, app).filter(|_| is_possible)
@@ -121,7 +120,7 @@ pub(super) fn roll_back(
         is_rollback: true,
         failed: Some((failed.id.clone(), reason)),
     });
-    Some(if continued.is_empty() || state.level() < Level::V0_3 {
+    Some(if continued.is_empty() {
         Command::StartDeployment(rollback)
     } else {
         let apps = continued.into_iter().cloned().collect();

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{AppData, AppId, DataKind, Level, VolumeStatus};
+use crate::domain::{AppData, AppId, DataKind, VolumeStatus};
 use crate::state::{ClusterState, Command, InstanceRow, PersistentVolume};
 
 /// What the release of the brake does to the volumes of one app.
@@ -78,7 +78,7 @@ fn plan_for_instances(state: &ClusterState, app: &AppId, instances: usize) -> Vo
         volumes.filter(|it| it.status == VolumeStatus::Unclaimed).partition(|it| it.has_task);
     // If there are more volumes than instances, only the user can choose.
     let adopted: Vec<&PersistentVolume> = match () {
-        () if state.level() < Level::V0_3 || used.len() > missing => Vec::new(),
+        () if used.len() > missing => Vec::new(),
         () if used.len() + idle.len() > missing => used.iter().collect(),
         () => used.iter().chain(&idle).collect(),
     };

@@ -10,8 +10,8 @@ use super::restore::roll_back;
 use super::rollout::rollout_counts;
 use super::unready::{health_failure, unready_reason};
 use crate::domain::{
-    AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Level, Rollout, RolloutPhase, TaskState,
-    Timestamp, VersionErrorRates,
+    AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Rollout, RolloutPhase, TaskState, Timestamp,
+    VersionErrorRates,
 };
 use crate::state::{AppRow, ClusterState, Command, DeploymentRow, InstanceRow};
 
@@ -121,7 +121,7 @@ fn record_baseline(
     let rollout = state.begun_rollout(app)?;
     let is_due =
         rollout.phase == RolloutPhase::Baking && rollout.baseline.is_none() && rates.old.requests > 0;
-    (is_due && state.level() >= Level::V0_3).then(|| Command::RecordBaseline {
+    is_due.then(|| Command::RecordBaseline {
         app: app.clone(),
         deployment: deployment.id.clone(),
         rate: rates.old,

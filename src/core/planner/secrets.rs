@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{SpecSource, images};
-use crate::domain::{AppId, AppVersion, Level, RunSpec, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
 use crate::state::ClusterState;
 
 /// Sets the revisions of a submitted definition. A value that a rollback has restored stays until its secret changes again,
@@ -32,9 +32,7 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
         };
         spec.secret_revisions.extend(revision.map(|revision| (name, revision)));
     }
-    if let (SpecSource::PutBack(version), Some(earlier)) = (source, put_back)
-        && state.level() >= Level::V0_4
-    {
+    if let (SpecSource::PutBack(version), Some(earlier)) = (source, put_back) {
         let keeps_credentials = writer_with_later_credential(state, app, version).is_some();
         for value in earlier.spec.release_values(app) {
             if spec.has_secret(&value.secret) && !(value.is_credential && keeps_credentials) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Intent;
 use super::app_instances::{AppInstances, is_unreachable, serves};
-use crate::domain::{AgentId, AppId, InstanceId, Level, Timestamp, UnreachableStrategy};
+use crate::domain::{AgentId, AppId, InstanceId, Timestamp, UnreachableStrategy};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl UnreachableInstances {
             self.replaced.push((row.id.clone(), new_id(&row.app)));
         } else if self.is_due(since, expunge, now) {
             self.expunged.push(row.id.clone());
-            if row.has_volumes && state.level() >= Level::V0_4 {
+            if row.has_volumes {
                 self.lost_volumes.push((task.agent.clone(), row.id.clone()));
             }
         } else if !task.inactive && self.is_due(since, inactive, now) {

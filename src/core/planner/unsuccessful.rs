@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::{AppId, Level, SpecVersion};
+use crate::domain::{AppId, SpecVersion};
 use crate::state::{ClusterState, Command, DeploymentOutcome, EndedDeployment};
 
 /// The versions of the app whose deployment failed or was cancelled.
@@ -15,9 +15,6 @@ pub fn unsuccessful_versions(state: &ClusterState, app: &AppId) -> BTreeSet<Spec
 
 /// The command that records recent unsuccessful versions. `None` if all are recorded.
 pub fn record_unsuccessful(state: &ClusterState) -> Option<Command> {
-    if state.level() < Level::RECOVERY {
-        return None;
-    }
     let is_new = |(app, version): &(&AppId, SpecVersion)| {
         state.apps.get(*app).is_some_and(|row| !row.unsuccessful.contains(version))
             && state.versions.contains(&((*app).clone(), *version))

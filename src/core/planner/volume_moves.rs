@@ -1,6 +1,6 @@
 //! Decides whether a volume can move, and which one a drain moves next.
 
-use crate::domain::{AgentId, InstanceId, Level, Timestamp, VolumeStatus};
+use crate::domain::{AgentId, InstanceId, Timestamp, VolumeStatus};
 use crate::scheduler::{check_move_target, choose_move_target};
 use crate::state::{ClusterState, PersistentVolume, VolumeMove};
 
@@ -25,9 +25,6 @@ pub fn plan_move(
     }
     if state.volume_backups.of_volume(&volume.instance).is_some_and(|record| record.running.is_some()) {
         return Err("a backup of the volume has to finish first".to_owned());
-    }
-    if let Some(source) = state.agents.get(&volume.agent).filter(|row| row.info.level < Level::V0_3) {
-        return Err(format!("agent {} is of an earlier release; upgrade it", source.info.hostname));
     }
     for version in state.apps_of_volume(&volume.app) {
         if let Some(deployment) = state.app_deployments(&version.app).next() {

@@ -239,6 +239,12 @@ impl ClusterState {
         self
     }
 
+    /// An empty state that has this level without an entry in its log.
+    #[cfg(any(test, feature = "testkit"))]
+    pub fn at_level(level: Level) -> Self {
+        Self { level, ..Self::default() }
+    }
+
     /// The level that all masters have. Commands and fields of a higher level must not be proposed.
     pub fn level(&self) -> Level {
         self.level

@@ -123,18 +123,6 @@ impl ClusterState {
         self.app_deployments(app).flat_map(|row| row.plan.upgraded_apps())
     }
 
-    /// For a new definition of `app` whose image can be pulled only after the stop.
-    pub fn late_pull_warning(&self, app: &AppId, spec: &RunSpec) -> Option<String> {
-        self.current(app)
-            .filter(|it| spec.stops_first() && spec.image().is_some() && it.spec.image() != spec.image())?;
-        let tasks = self.app_instances(app).filter_map(|row| row.task.as_ref()).filter(|task| task.is_live());
-        let mut agents = tasks.filter_map(|task| self.agents.get(&task.agent));
-        let host = &agents.find(|agent| agent.info.level.min(self.level()) < Level::V0_4)?.info.hostname;
-        Some(format!(
-            "{app} stops before its new image is pulled, until all masters and the agent on {host} run 0.4.0"
-        ))
-    }
-
     /// Call this before an instance is removed, so that its successor prefers the agent that has the image.
     pub(super) fn record_prepared_agent(&mut self, id: &InstanceId) {
         let Some(row) = self.instances.get(id).filter(|row| self.has_pulled(row)).cloned() else { return };

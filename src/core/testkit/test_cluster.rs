@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{AppBuilder, an_agent, simulated_agent_updates};
 use crate::domain::{
-    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Resources, TaskId, TaskState, TaskStatus,
+    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Level, Resources, TaskId, TaskState, TaskStatus,
     Timestamp,
 };
 use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
@@ -15,7 +15,7 @@ use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placem
 /// After this many rounds, [`TestCluster::settle`] panics instead of running forever.
 const ROUNDS_MAX: usize = 1_000;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct TestCluster {
     pub state: ClusterState,
     ids_created: u128,
@@ -42,7 +42,26 @@ impl NewIds for TestIds {
     }
 }
 
+impl Default for TestCluster {
+    fn default() -> Self {
+        Self::at_level(Level::LATEST)
+    }
+}
+
 impl TestCluster {
+    /// A lower level than [`Level::MIN`] is only for tests of `apply`, since nothing is planned on such a state.
+    pub fn at_level(level: Level) -> Self {
+        Self {
+            state: ClusterState::at_level(level),
+            ids_created: 0,
+            now: Timestamp::default(),
+            error_rates: Default::default(),
+            leading_since: Timestamp::default(),
+            placement_index: PlacementIndex::default(),
+            reconciler: Reconciler::default(),
+        }
+    }
+
     /// Registers agents `a1` to `a<count>`.
     pub fn with_agents(count: usize) -> Self {
         let mut test_cluster = Self::default();

@@ -1,7 +1,7 @@
 //! Sets the policy of an autoscaler, and decides what a change of an autoscaled app does to its number of instances.
 
 use super::{Caller, ClusterService, Edit, Planned, ServiceError, authorization};
-use platformd_core::domain::{AppId, AutoscalePolicy, Level, RunSpec, SpecChange, Violation};
+use platformd_core::domain::{AppId, AutoscalePolicy, RunSpec, SpecChange, Violation};
 use platformd_core::state::{ClusterState, Command};
 
 /// Every agent gets the list of autoscaled apps, and reports their load often.
@@ -60,9 +60,6 @@ fn needs_change(
     let stored = state.apps.get(app).and_then(|row| row.autoscaling);
     if stored == policy {
         return Ok(false);
-    }
-    if state.level() < Level::MEASUREMENTS {
-        return Err(ServiceError::NeedsLevel(Level::MEASUREMENTS));
     }
     if let Some(conflict) = policy.and_then(|policy| policy.conflict(spec, state.level())) {
         return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));

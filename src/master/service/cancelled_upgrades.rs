@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::project_edits::project_to_start;
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, Plan, SpecVersion};
 use platformd_core::planner::{Edit, TargetApp, renew_app};
 use platformd_core::state::{AppChange, ClusterState, DeploymentRow, Release};
 
@@ -21,9 +21,6 @@ pub(super) fn resume(
     targets: &mut Vec<(AppId, TargetApp)>,
     changes: &mut Vec<AppChange>,
 ) -> Result<(), ServiceError> {
-    if state.level() < Level::V0_4 {
-        return Ok(());
-    }
     let deployment_of = |app: &AppId| Some(state.app_deployments(app).next()?.id.clone());
     let is_unfinished = |app: &AppId| state.has_outdated_instances(app) || state.awaits_migration(app);
     let is_resumed = |app: &&AppId| match edits.iter().find(|(id, _)| id == *app) {
@@ -84,7 +81,6 @@ pub(super) fn renew_taken_over(
     let goes_back = edits.iter().any(|(_, edit)| edit.restored_version().is_some());
     let is_taken_over = |app: &&AppId| {
         !changed.contains(app)
-            && state.level() >= Level::V0_4
             && state.app_deployments(app).any(|deployment| !deployment.is_rollback)
             && !(goes_back && state.current(app).is_some_and(AppVersion::is_migration))
             && edits.iter().any(|(id, edit)| id == *app && edit.restored_version().is_none())

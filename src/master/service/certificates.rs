@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::Plaintext;
-use platformd_core::domain::{AppId, HostRoute, Level, Object, Permission, Timestamp};
+use platformd_core::domain::{AppId, HostRoute, Object, Permission, Timestamp};
 use platformd_core::planner::certificates::{Unorderable, why_unorderable};
 use platformd_core::state::certificates::{
     CertificateChange, Certificates, OrderRow, OwnCertificate, OwnNames, StoredCertificate,
@@ -58,9 +58,6 @@ impl ClusterService {
             ));
         }
         let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::INGRESS {
-            return Err(ServiceError::NeedsLevel(Level::INGRESS));
-        }
         let replaced = state.certificates.own.get(&name).cloned();
         if replaced.is_none() && state.certificates.own.len() >= OWN_MAX {
             let message =

@@ -387,7 +387,7 @@ mod tests {
     use platformd_base::store::in_memory::InMemoryStore;
     use platformd_base::store::{Leadership, ProposeError, ReadError};
     use platformd_core::state::RequestKey;
-    use platformd_core::testkit::{AppBuilder, an_app};
+    use platformd_core::testkit::{AppBuilder, TestCluster, an_app};
 
     /// A store in which another change is recorded just before a proposal.
     struct TestStore {
@@ -427,7 +427,7 @@ mod tests {
 
     fn queue() -> (Arc<ChangeQueue>, Arc<TestStore>) {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::at(1_000));
-        let inner = InMemoryStore::new(Arc::clone(&clock));
+        let inner = InMemoryStore::new(Arc::clone(&clock)).with_initial_state(TestCluster::default().state);
         let store = Arc::new(TestStore { inner, concurrent_commands: Mutex::default() });
         (Arc::new(ChangeQueue::new(Arc::clone(&store) as Arc<dyn StateStore>, clock)), store)
     }

@@ -3,19 +3,17 @@
 use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::Plaintext;
 use platformd_core::api_types::datacenters::LinkRequest;
-use platformd_core::domain::{DatacenterName, Level, Timestamp};
+use platformd_core::domain::{DatacenterName, Timestamp};
 use platformd_core::state::{ClusterState, Command, DatacenterChange, LinkRow};
 
 /// Every master and every agent keeps a copy of the catalog of each.
 const LINKS_MAX: usize = 16;
 
 /// # Errors
-/// `NeedsLevel`, or `Conflict` for the own name and if there are too many links.
+/// `Conflict` for the own name and if there are too many links.
 pub fn check_new_link(state: &ClusterState, name: &DatacenterName) -> Result<(), ServiceError> {
     let links = state.datacenters.links();
-    let problem = if state.level() < Level::DATACENTERS {
-        return Err(ServiceError::NeedsLevel(Level::DATACENTERS));
-    } else if state.datacenters.name() == name {
+    let problem = if state.datacenters.name() == name {
         format!(
             "This datacenter is named {name}. Start the masters of one of the two with another --datacenter."
         )

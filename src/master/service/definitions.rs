@@ -74,7 +74,7 @@ impl ClusterService {
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
         authorize(&definitions, &options.caller)?;
-        super::projects::check_directories(&self.store.snapshot(), &definitions)?;
+        super::projects::check_directories(&definitions)?;
         let change = Change::Definitions(definitions);
         self.changes
             .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
@@ -93,7 +93,7 @@ impl ClusterService {
     ) -> Result<Preview, ServiceError> {
         caller.note_unchanged();
         authorize(definitions, caller)?;
-        super::projects::check_directories(state, definitions)?;
+        super::projects::check_directories(definitions)?;
         super::projects::check_omitted_writers(state, definitions)?;
         let state = &*state.with_secrets(&definitions.secrets);
         self.preview_edits(caller, state, Edits::of_definitions(state, definitions))

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_core::domain::{
-    AgentId, AgentInfo, AgentStatus, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp,
-    Violation,
+    AgentId, AgentInfo, AgentStatus, AppId, Goal, Strategy, TaskState, TaskStatus, Timestamp, Violation,
 };
 use platformd_core::planner::volume_moves::plan_drain_move;
 use platformd_core::scheduler::{
@@ -158,12 +157,10 @@ impl ClusterService {
             Command::RecordStatuses { agent: agent.clone(), statuses },
         ];
         // If the agent returns, its volumes are unclaimed.
-        let forget = (view.level() >= Level::RECOVERY)
-            .then(|| Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() });
+        let forget = Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() };
         let revoke = has_key.then(|| Command::Join(Box::new(JoinCommand::removal(&view, agent.clone()))));
         let given_up: Vec<_> = volumes.into_iter().map(|it| (it.agent, it.instance)).collect();
-        let loss = (view.level() >= Level::V0_4 && !given_up.is_empty())
-            .then(|| RecoveryChange::RecordLoss(given_up).into());
+        let loss = (!given_up.is_empty()).then(|| RecoveryChange::RecordLoss(given_up).into());
         let commands = lost
             .into_iter()
             .chain(loss)
@@ -173,7 +170,7 @@ impl ClusterService {
                     .into_iter()
                     .map(|project| Command::SetProjectVolume { project: project.clone(), volume: None }),
             )
-            .chain(forget)
+            .chain([forget])
             .chain(revoke)
             .chain([Command::RemoveAgent { agent: agent.clone() }]);
         let applied = self.propose(caller, commands.collect()).await?;

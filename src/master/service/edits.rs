@@ -13,8 +13,8 @@ use super::{
 };
 use platformd_core::domain::group::enclosing_groups;
 use platformd_core::domain::{
-    ANY_ROLE, Access, AppId, AppVersion, HealthCheck, InstanceId, Level, Plan, RunSpec, SpecChange,
-    SpecVersion, Violation, validate,
+    ANY_ROLE, Access, AppId, AppVersion, HealthCheck, InstanceId, Plan, RunSpec, SpecChange, SpecVersion,
+    Violation, validate,
 };
 use platformd_core::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestResult, RequestRow};
@@ -194,7 +194,7 @@ pub(super) fn plan(
         };
         let earlier = state.app_versions(app).filter(|_| source != SpecSource::Edited).map(|(_, it)| it);
         let earlier: Vec<&RunSpec> = current.into_iter().chain(earlier).map(|it| &it.spec).collect();
-        service_ports::record_origins(state, &earlier, &[], &mut spec);
+        service_ports::record_origins(&earlier, &[], &mut spec);
         let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
         let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
@@ -215,7 +215,6 @@ pub(super) fn plan(
         if !violations.is_empty() {
             return Err(invalid(app, violations, edits));
         }
-        super::level::check(state, current.map(|current| &current.spec), &spec)?;
         if let Edit::Create(_) = edit {
             let (app, spec) = (app.clone(), spec.clone());
             planned.requested = Some(AppVersion {
@@ -230,7 +229,7 @@ pub(super) fn plan(
             .warnings
             .extend(service_ports::port_warnings(state, &spec).into_iter().map(|it| (app.clone(), it)));
         let assigned = service_ports::assign(state, &mut spec, &mut free_ports)?;
-        service_ports::record_origins(state, &earlier, &assigned, &mut spec);
+        service_ports::record_origins(&earlier, &assigned, &mut spec);
         planned.assigned_ports.extend(assigned);
         planned.created |= current.is_none();
         let change = change_app(state, app, spec.clone(), version, source);
@@ -242,7 +241,6 @@ pub(super) fn plan(
         let unjudged =
             current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
         planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
-        planned.warnings.extend(state.late_pull_warning(app, &spec).map(|warning| (app.clone(), warning)));
         // A rollback that leaves an app in its new version must finish that upgrade.
         let is_resumed = matches!(edit, Edit::Restore { .. })
             && state.apps.get(app).is_some_and(|row| row.rollout.is_some());
@@ -337,7 +335,7 @@ fn should_send_host_name(state: &ClusterState, app: &AppId, spec: &RunSpec) -> b
     let earlier = version.and_then(|version| state.versions.get(&(app.clone(), version)));
     let sent_address = earlier.is_some_and(|it| has_default_host(&it.spec) && !it.spec.checks_name_host);
     // Also set without a host name, so that an app which gets one later is not taken for one of an earlier release.
-    state.level() >= Level::V0_3 && has_default_host(spec) && !sent_address
+    has_default_host(spec) && !sent_address
 }
 
 /// Prefixes the path of each violation with the app's place in the request, or with its id.

@@ -193,6 +193,7 @@ mod tests {
     use platformd_base::env::ManualClock;
     use platformd_base::store::in_memory::InMemoryStore;
     use platformd_core::domain::Strategy;
+    use platformd_core::testkit::TestCluster;
 
     fn update(kind: FlagType, value: Value) -> Option<FlagUpdate> {
         Some(FlagUpdate { kind, value, description: None })
@@ -211,8 +212,11 @@ mod tests {
     #[tokio::test]
     async fn records_user_of_each_flag_change() {
         let clock = Arc::new(ManualClock::at(0));
-        let service =
-            ClusterService::new(Arc::new(InMemoryStore::new(clock.clone())), clock, Strategy::default());
+        let service = ClusterService::new(
+            Arc::new(InMemoryStore::new(clock.clone()).with_initial_state(TestCluster::default().state)),
+            clock,
+            Strategy::default(),
+        );
         let set = async |user: &str, update| {
             let caller =
                 Caller { user: Some(user.into()), client_ip: "10.0.0.1".into(), ..Caller::default() };

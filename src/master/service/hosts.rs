@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::ServiceError;
-use platformd_core::domain::{Access, AppId, Level, Object, PortHost};
+use platformd_core::domain::{Access, AppId, Object, PortHost};
 use platformd_core::state::{AppChange, ClusterState};
 
 pub(super) fn check(
@@ -36,7 +36,7 @@ fn former_user<'a>(state: &'a ClusterState, changes: &[AppChange]) -> Option<(Po
     let added = changes.iter().flat_map(|change| state.added_hosts(change));
     let added: BTreeSet<String> =
         added.filter(|it| !it.is_virtual_host).map(|it| it.route.to_string()).collect();
-    if added.is_empty() || state.level() < Level::INGRESS {
+    if added.is_empty() {
         return None;
     }
     let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();

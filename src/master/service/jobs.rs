@@ -289,7 +289,6 @@ fn check_job(
     authorization::job_definition(&caller.access, state, id, &content.definition)?;
     check_dependencies(state, id, &content, &planned.jobs)?;
     let spec = &content.definition.spec;
-    super::level::check(state, stored, spec)?;
     super::stored_images::check(state, stored, spec)?;
     // The schedule of a job whose app is gone can still be changed.
     if let Some(like) = spec.like.as_ref().filter(|_| stored != Some(spec))

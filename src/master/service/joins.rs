@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 
 use super::drain::ID_PREFIX_CHARS_MIN;
 use super::{Caller, ClusterService, ServiceError};
-use platformd_core::domain::{AgentId, Level, Timestamp};
+use platformd_core::domain::{AgentId, Timestamp};
 use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 use platformd_core::state::joins::{JoinCommand, JoinRole, JoinTokenRow, JoiningMachine};
 use platformd_core::state::{ClusterState, Command};
@@ -43,9 +43,6 @@ impl ClusterService {
             return Err(ServiceError::Invalid(text));
         }
         let view = self.store.consistent_snapshot().await?;
-        if view.level() < Level::ACCESS {
-            return Err(ServiceError::NeedsLevel(Level::ACCESS));
-        }
         let (digest, now) = (secret_digest(secret), self.time_of(&view));
         let token = JoinTokenRow {
             name: JOIN_TOKEN_PREFIX.chars().chain(digest.chars().take(NAME_DIGITS)).collect(),

@@ -152,10 +152,15 @@ mod tests {
     use platformd_base::store::in_memory::InMemoryStore;
     use platformd_core::domain::Strategy;
     use platformd_core::state::KvWrite;
+    use platformd_core::testkit::TestCluster;
 
     fn service() -> ClusterService {
         let clock = Arc::new(ManualClock::at(1_000));
-        ClusterService::new(Arc::new(InMemoryStore::new(clock.clone())), clock, Strategy::default())
+        ClusterService::new(
+            Arc::new(InMemoryStore::new(clock.clone()).with_initial_state(TestCluster::default().state)),
+            clock,
+            Strategy::default(),
+        )
     }
 
     fn set(key: &str, value: &str) -> KvOperation {

@@ -24,7 +24,6 @@ mod jobs;
 mod joins;
 mod key_status;
 mod kv;
-mod level;
 pub mod notifications;
 mod passwords;
 mod project_addresses;

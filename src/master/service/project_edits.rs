@@ -13,7 +13,7 @@ use super::{
 };
 use platformd_core::api_types::projects::RollbackRequest;
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{AppId, Level, Object, Permission, RunSpec, SpecVersion};
+use platformd_core::domain::{AppId, Object, Permission, RunSpec, SpecVersion};
 use platformd_core::planner::migrations_and_dependents;
 use platformd_core::planner::releases::{plan_rollback, undo_waiting_upgrade};
 use platformd_core::state::{ClusterState, DeploymentExtra, InstanceRow, Release};
@@ -68,9 +68,6 @@ pub(super) fn edits(
     let is_app = matches!(edit, ProjectEdit::RollbackApp(_));
     caller
         .authorize(Permission::Deploy, if is_app { Object::App(id) } else { Object::Group(id.as_str()) })?;
-    if state.level() < Level::V0_4 {
-        return Err(ServiceError::NeedsLevel(Level::V0_4));
-    }
     if !is_app && state.apps_in_group(id.as_str()).next().is_none() {
         return Err(ServiceError::NotFound(format!("Project '{id}' does not exist")));
     }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Definitions, ServiceError};
 use platformd_core::domain::{
-    Access, AppId, AppVersion, DeploymentId, Level, Object, RunSpec, VOLUME_PATHS_MAX, Violation,
-    VolumeStatus,
+    Access, AppId, AppVersion, DeploymentId, Object, RunSpec, VOLUME_PATHS_MAX, Violation, VolumeStatus,
 };
 use platformd_core::state::{AppChange, ClusterState, Command};
 
@@ -54,10 +53,7 @@ pub(super) fn check_volumes(
     Ok(warnings)
 }
 
-pub(super) fn check_directories(state: &ClusterState, definitions: &Definitions) -> Result<(), ServiceError> {
-    if !definitions.directories.is_empty() && state.level() < Level::V0_4 {
-        return Err(ServiceError::NeedsLevel(Level::V0_4));
-    }
+pub(super) fn check_directories(definitions: &Definitions) -> Result<(), ServiceError> {
     let count: usize = definitions.directories.values().map(|it| it.len().max(1)).sum();
     let entries = definitions.directories.values().flatten();
     let mut names = entries.flat_map(|(directory, name)| name.iter().chain([directory]));

@@ -2,14 +2,14 @@
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_base::store::View;
-use platformd_core::domain::{Level, Quota, quota_role_error};
+use platformd_core::domain::{Quota, quota_role_error};
 use platformd_core::state::Command;
 
 const QUOTAS_MAX: usize = 1_000;
 
 impl ClusterService {
     /// # Errors
-    /// `Invalid`, `Conflict` if there are too many quotas, `NeedsLevel`, and any error from proposing the command.
+    /// `Invalid`, `Conflict` if there are too many quotas, and any error from proposing the command.
     pub async fn set_quota(&self, caller: &Caller, role: &str, quota: Quota) -> Result<(), ServiceError> {
         if let Some(error) = quota_role_error(role) {
             let expected =
@@ -17,9 +17,6 @@ impl ClusterService {
             return Err(ServiceError::Invalid(format!("The role is invalid: {error}. {expected}")));
         }
         let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::FRAMEWORKS {
-            return Err(ServiceError::NeedsLevel(Level::FRAMEWORKS));
-        }
         if state.quotas.len() >= QUOTAS_MAX && !state.quotas.contains(role) {
             return Err(ServiceError::Conflict(format!("There are {QUOTAS_MAX} quotas. Delete some.")));
         }

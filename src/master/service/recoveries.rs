@@ -5,7 +5,7 @@ use super::{Caller, ClusterService, ServiceError, find_agent, find_volume, is_vo
 use platformd_base::env::random_uuid;
 use platformd_base::store::View;
 use platformd_core::api_types::recoveries::{LATEST_BACKUP, RecoveryRequest};
-use platformd_core::domain::{AgentId, AppId, Backup, InstanceId, Level, VOLUME_PATHS_MAX};
+use platformd_core::domain::{AgentId, AppId, Backup, InstanceId, VOLUME_PATHS_MAX};
 use platformd_core::scheduler::{
     check_move_target, choose_move_target, choose_restore_agent, describe_backup,
 };
@@ -142,12 +142,6 @@ pub fn plan_recovery(
     let named = request.agent.as_deref().map(|name| find_agent(state, name)).transpose()?;
     let agent = choose_agent(state, owner, present.as_ref(), named).map_err(refused)?;
     check_agent(state, &agent)?;
-    if state.agents.get(&agent).is_some_and(|row| row.info.level < Level::V0_4) {
-        return Err(refused(format!(
-            "agent {} is of an earlier release; upgrade it",
-            state.agent_name(&agent)
-        )));
-    }
     let row = Recovery {
         only: request.only.clone(),
         lost: target.volume.clone(),
@@ -268,15 +262,12 @@ fn check_only(state: &ClusterState, row: &Recovery) -> Result<(), String> {
 }
 
 impl ClusterService {
-    /// The current state, if it can have recoveries.
+    /// The current state, if a recovery can start or end.
     ///
     /// # Errors
-    /// `NeedsLevel`, `Conflict` while the brake of a restored cluster is on, and any error from reading the state.
+    /// `Conflict` while the brake of a restored cluster is on, and any error from reading the state.
     pub async fn state_for_recoveries(&self) -> Result<View, ServiceError> {
         let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::V0_4 {
-            return Err(ServiceError::NeedsLevel(Level::V0_4));
-        }
         check_can_change(&state)?;
         Ok(state)
     }

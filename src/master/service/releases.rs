@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::groups::Edits;
 use super::{Caller, Definitions};
 use platformd_core::domain::group::enclosing_groups;
-use platformd_core::domain::{AppId, Level, Object, Permission};
+use platformd_core::domain::{AppId, Object, Permission};
 use platformd_core::planner::releases::new_releases;
 use platformd_core::state::{ClusterState, DeploymentExtra, Release, StartDeployment};
 
@@ -38,9 +38,6 @@ pub(super) fn plan(
 ) -> Vec<DeploymentExtra> {
     let mut extras = Vec::new();
     let Some(request) = &edits.release else { return extras };
-    if state.level() < Level::V0_4 {
-        return extras;
-    }
     let named: BTreeSet<&AppId> = edits.apps.iter().map(|(app, _)| app).collect();
     // A request may also name the groups above its scope.
     let is_project = |group: &&str| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::authorization;
 use super::edits::version_after;
 use super::project_info::is_stopped;
-use platformd_core::domain::{Access, AppId, AppVersion, Completion, Level, RunSpec, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, Completion, RunSpec, SpecVersion};
 use platformd_core::planner::{
     Edit, SpecSource, TargetApp, change_app, migrations_to_retry, replaces_instances,
 };
@@ -65,11 +65,11 @@ pub(super) fn repeat_steps(
             Some(_) => continue,
         };
         // A new version of a stopped app would run nothing, and yet count as one that has worked.
-        if spec.instances == 0 && state.level() >= Level::V0_4 {
+        if spec.instances == 0 {
             continue;
         }
         // A run that is under way usually does the same work, and must not be interrupted. The upgrade waits for it.
-        if !state.has_running_migration(app) || restarted.contains(app) || state.level() < Level::V0_4 {
+        if !state.has_running_migration(app) || restarted.contains(app) {
             changes.retain(|change| change.app != *app);
             changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
         }
@@ -155,7 +155,7 @@ fn on_new_directories<'a>(
     let is_followed =
         |app: &AppId| !changes.contains_key(app) && state.app_deployments(app).any(|it| !it.is_rollback);
     let mut found: BTreeMap<&AppId, &AppId> = BTreeMap::new();
-    for (app, edit) in edits.iter().filter(|(app, _)| state.level() >= Level::V0_4 && !is_followed(app)) {
+    for (app, edit) in edits.iter().filter(|(app, _)| !is_followed(app)) {
         if let Some(new) = after(app).filter(|it| it.is_service_with_data())
             && let Some(old) = state.started_directories(app)
             && let entered = replacing_directories(&old, &new.spec.data_directories())

@@ -2,7 +2,7 @@
 
 use super::groups::Edits;
 use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, Level, SpecChange, SpecVersion};
+use platformd_core::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
 use platformd_core::planner::releases::{running_version, undo_waiting_upgrade};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
@@ -15,9 +15,6 @@ pub(super) fn check_migrations(
     edits: &Edits,
     changes: &[AppChange],
 ) -> Result<(), ServiceError> {
-    if state.level() < Level::V0_4 {
-        return Ok(());
-    }
     let is_rollback = edits.make_rollback();
     for (app, edit) in &edits.apps {
         let Some(version) = edit.restored_version() else { continue };
@@ -114,10 +111,7 @@ pub(super) fn older_writers(
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a
 /// migration, or is that migration. `None` if the app was deleted in such a version.
 pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
-    if !state.would_skip_migration(app, before)
-        || state.is_restorable_only_stopped(app, before)
-        || state.level() < Level::V0_4
-    {
+    if !state.would_skip_migration(app, before) || state.is_restorable_only_stopped(app, before) {
         return Some(Edit::Rollback(before));
     }
     let last_good = state.apps.get(app)?.last_good;

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use super::authorization;
 use super::project_info::is_stopped;
 use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::domain::{
-    Access, Action, ActionKind, AppId, AppVersion, Level, Plan, Sorting as _, Step,
-};
+use platformd_core::domain::{Access, Action, ActionKind, AppId, AppVersion, Plan, Sorting as _, Step};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -25,7 +23,7 @@ pub(super) fn to_await<'a>(
     let replaced = changes.iter().filter(|it| replaces_instances(state, it) && !leaves_no_instances(it));
     let services: BTreeSet<&AppId> =
         replaced.map(|it| &it.app).filter(|app| state.is_running_service_with_data(app)).collect();
-    if services.is_empty() || state.level() < Level::V0_4 {
+    if services.is_empty() {
         return Vec::new();
     }
     let named = edits.iter().filter(|(_, edit)| edit.restored_version().is_none()).map(|(app, _)| app);
@@ -37,9 +35,6 @@ pub(super) fn to_await<'a>(
 
 /// Lets the running migrations for which `plan` only waits finish before it replaces an app that they need.
 pub(super) fn finish_first(state: &ClusterState, changes: &[AppChange], plan: &mut Plan) {
-    if state.level() < Level::V0_4 {
-        return;
-    }
     let is_replaced = |app: &AppId| changes.iter().any(|it| it.app == *app && replaces_instances(state, it));
     let (mut moved, mut first): (Vec<Action>, usize) = (Vec::new(), plan.steps.len());
     for (at, step) in plan.steps.iter().enumerate() {
@@ -102,8 +97,7 @@ pub(super) fn interrupted_dependencies(
     needs.retain(|(migration, app)| {
         // An upgrade stops the runs that it replaces before the service, whatever its steps say.
         let is_replaced = changes.iter().any(|it| it.app == **migration && replaces_instances(state, it));
-        let is_awaited =
-            is_replaced && state.level() >= Level::V0_4 && plan.upgraded_apps().any(|it| it == *app);
+        let is_awaited = is_replaced && plan.upgraded_apps().any(|it| it == *app);
         let finishes_first = step_of(migration).is_some_and(|step| Some(step) < step_of(app));
         let ends_first =
             is_awaited || finishes_first || ended.contains(migration) && step_of(migration) <= step_of(app);

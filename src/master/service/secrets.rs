@@ -10,7 +10,7 @@ use crate::keyring::{Plaintext, RecoveryKey};
 use platformd_base::store::View;
 use platformd_core::api_types::secrets::SecretStorage;
 use platformd_core::domain::{
-    AppId, JobId, Level, Object, Permission, RunSpec, SECRET_BYTES_MAX, parse_secret_name,
+    AppId, JobId, Object, Permission, RunSpec, SECRET_BYTES_MAX, parse_secret_name,
 };
 use platformd_core::state::{ClusterState, Command, SecretChange};
 
@@ -128,9 +128,6 @@ impl ClusterService {
             return Ok(());
         }
         let (state, names) = self.check_secrets(caller, secrets).await?;
-        if state.level() < Level::V0_3 {
-            return Err(ServiceError::NeedsLevel(Level::V0_3));
-        }
         for (name, (_, value)) in names.into_iter().zip(secrets) {
             let mut users = definitions.apps.iter().filter_map(|(app, _)| state.current(app));
             if let Some(change) = self.secret_change(&state, &name, value)? {
@@ -170,7 +167,7 @@ impl ClusterService {
             }
             names.push(name);
         }
-        let state = self.state_with_secrets().await?;
+        let state = self.store.consistent_snapshot().await?;
         for (name, (_, value)) in names.iter().zip(secrets) {
             passwords::check_value(&state, name, value.expose())?;
         }
@@ -234,7 +231,7 @@ impl ClusterService {
         caller: &Caller,
         replace: Replace,
     ) -> Result<Option<RecoveryKey>, ServiceError> {
-        let state = self.state_with_secrets().await?;
+        let state = self.store.consistent_snapshot().await?;
         if !self.keyring.has_keys() {
             let message = "The cluster encrypts nothing without a cluster secret. Start the masters with \
                            --cluster-secret-file.";
@@ -249,11 +246,6 @@ impl ClusterService {
             Arc::new(self.keyring.with_recovery_key(&state, &key, replace == Replace::LostDataKey)?);
         self.record(caller, vec![Command::SetDataKey { expected, data_key }]).await?;
         Ok(Some(key))
-    }
-
-    async fn state_with_secrets(&self) -> Result<View, ServiceError> {
-        let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::ACCESS { Err(ServiceError::NeedsLevel(Level::ACCESS)) } else { Ok(state) }
     }
 
     async fn record(&self, caller: &Caller, commands: Vec<Command>) -> Result<(), ServiceError> {

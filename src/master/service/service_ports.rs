@@ -3,7 +3,7 @@
 use super::status::summarize_hostnames;
 use super::{SERVICE_PORTS, ServiceError};
 use platformd_core::domain::machine_ports::SharedPort;
-use platformd_core::domain::{AppId, Level, PortOrigin, PortRanges, RunSpec};
+use platformd_core::domain::{AppId, PortOrigin, PortRanges, RunSpec};
 use platformd_core::state::ClusterState;
 
 /// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.
@@ -91,15 +91,7 @@ pub fn port_warnings(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
 
 /// Records who has chosen each port of `spec`. A port keeps the origin that it has in `earlier`, since clients send back
 /// the numbers that they have read.
-pub(super) fn record_origins(
-    state: &ClusterState,
-    earlier: &[&RunSpec],
-    assigned: &[u16],
-    spec: &mut RunSpec,
-) {
-    if state.level() < Level::V0_3 {
-        return;
-    }
+pub(super) fn record_origins(earlier: &[&RunSpec], assigned: &[u16], spec: &mut RunSpec) {
     spec.set_port_origins(|port| match assigned.contains(&port) {
         true => PortOrigin::Assigned,
         false => earlier.iter().find_map(|it| it.port_origin(port)).unwrap_or(PortOrigin::Definition),

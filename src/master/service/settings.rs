@@ -4,7 +4,7 @@ use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::Plaintext;
 use platformd_base::store::View;
 use platformd_core::api_types::settings::RegistryRequest;
-use platformd_core::domain::{Level, LogSinkUrl, Setting};
+use platformd_core::domain::{LogSinkUrl, Setting};
 use platformd_core::state::{Command, SettingChange, SettingRow};
 
 const LOGINS_MAX: usize = 100;
@@ -14,7 +14,7 @@ const PASSWORD_BYTES_MAX: usize = 16 << 10;
 
 impl ClusterService {
     /// # Errors
-    /// `Invalid`, `NeedsLevel`, and any error from encrypting the value or proposing the command.
+    /// `Invalid`, and any error from encrypting the value or proposing the command.
     pub async fn set_setting(
         &self,
         caller: &Caller,
@@ -28,19 +28,15 @@ impl ClusterService {
             Setting::LogSink => (LogSinkUrl::redact(value), Some(value)),
             _ => (value.to_owned(), None),
         };
-        let state = self.state_with_settings().await?;
-        if state.level() < setting.level() {
-            return Err(ServiceError::NeedsLevel(setting.level()));
-        }
+        let state = self.store.consistent_snapshot().await?;
         self.set_row(caller, &state, setting.name().to_owned(), text, secret).await
     }
 
     /// Does nothing if the setting has no value.
     ///
     /// # Errors
-    /// `NeedsLevel`, and any error from proposing the command.
+    /// Any error from proposing the command.
     pub async fn unset_setting(&self, caller: &Caller, setting: Setting) -> Result<(), ServiceError> {
-        self.state_with_settings().await?;
         self.change_row(caller, setting.name().to_owned(), SettingChange::Unset).await
     }
 
@@ -68,7 +64,7 @@ impl ClusterService {
                 "The password must have 1 to {PASSWORD_BYTES_MAX} bytes."
             )));
         }
-        let (state, key) = (self.state_with_settings().await?, SettingRow::login_key(registry));
+        let (state, key) = (self.store.consistent_snapshot().await?, SettingRow::login_key(registry));
         if state.registry_logins().count() >= LOGINS_MAX && !state.settings.contains(&key) {
             let text =
                 format!("There are logins to {LOGINS_MAX} registries, which is the limit. Log out of one.");
@@ -80,20 +76,15 @@ impl ClusterService {
     /// Returns a state that still has the login.
     ///
     /// # Errors
-    /// `NotFound`, `NeedsLevel`, and any error from proposing the command.
+    /// `NotFound`, and any error from proposing the command.
     pub async fn log_out(&self, caller: &Caller, registry: &str) -> Result<View, ServiceError> {
-        let (state, key) = (self.state_with_settings().await?, SettingRow::login_key(registry));
+        let (state, key) = (self.store.consistent_snapshot().await?, SettingRow::login_key(registry));
         if !state.settings.contains(&key) {
             let text =
                 format!("There is no login to {registry}. 'platformd registry list' shows the logins.");
             return Err(ServiceError::NotFound(text));
         }
         self.change_row(caller, key, SettingChange::Unset).await.map(|()| state)
-    }
-
-    pub(super) async fn state_with_settings(&self) -> Result<View, ServiceError> {
-        let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::V0_3 { Err(ServiceError::NeedsLevel(Level::V0_3)) } else { Ok(state) }
     }
 
     pub(super) async fn set_row(

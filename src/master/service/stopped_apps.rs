@@ -2,13 +2,13 @@
 
 use super::Edit;
 use super::project_info::{is_stopped, spec_before_stop};
-use platformd_core::domain::{AppId, Level, RunSpec};
+use platformd_core::domain::{AppId, RunSpec};
 use platformd_core::state::{ClusterState, ReplacedVersion};
 
 /// Starts the new apps that were scaled to 0 for lack of their migration. Returns a warning for each other app that stays stopped.
 pub(super) fn start_held_back(state: &ClusterState, edits: &mut [(AppId, Edit)]) -> Vec<(AppId, String)> {
     let mut stopped: Vec<AppId> = Vec::new();
-    for (app, edit) in edits.iter_mut().filter(|_| state.level() >= Level::V0_4) {
+    for (app, edit) in edits {
         let Edit::Redefine { spec, images_of: None } = edit else { continue };
         let Some(earlier) = spec_before_stop(state, app).filter(|_| !spec.is_on_every_agent()) else {
             continue;

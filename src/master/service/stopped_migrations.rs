@@ -7,7 +7,7 @@ use super::edits::version_after;
 use super::project_info::is_stopped;
 use super::{ServiceError, authorization};
 use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::domain::{Access, AppId, AppVersion, Level, Plan, SpecChange};
+use platformd_core::domain::{Access, AppId, AppVersion, Plan, SpecChange};
 use platformd_core::planner::{Edit, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -66,7 +66,7 @@ fn new_dependents<'a>(
             && state.current(&it.app).is_none_or(is_changed)
     };
     let contents = changes.iter().filter_map(|change| change.content.as_deref());
-    contents.filter(is_new).filter(|it| state.level() >= Level::V0_4 && !is_restored(&it.app)).collect()
+    contents.filter(is_new).filter(|it| !is_restored(&it.app)).collect()
 }
 
 /// A warning for each failed migration that `plan` leaves as it is, while it starts a stopped app or a new definition that

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, Level, TaskId};
+use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, TaskId};
 use platformd_core::state::{ClusterState, Command, RecoveryChange};
 
 /// What happens to the instances of killed tasks.
@@ -68,16 +68,14 @@ fn loss_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Comman
     let volumes = instances.iter().filter_map(|id| state.attached_volume(&id.parse_app()?, id));
     let absent = volumes.filter(|it| state.absence(&it.agent, &it.instance).is_some());
     let absent: Vec<_> = absent.map(|it| (it.agent, it.instance)).collect();
-    (state.level() >= Level::V0_4 && !absent.is_empty()).then(|| RecoveryChange::RecordLoss(absent).into())
+    (!absent.is_empty()).then(|| RecoveryChange::RecordLoss(absent).into())
 }
 
-/// Below [`Level::RECOVERY`] nothing can record the wish, so the volumes stay, and are unclaimed after the upgrade.
 fn purge_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Command> {
     let rows = instances.iter().filter_map(|id| state.instances.get(id)).filter(|row| state.is_resident(row));
     let volumes: Vec<_> =
         rows.filter_map(|row| Some((row.task.as_ref()?.agent.clone(), row.id.clone()))).collect();
-    (state.level() >= Level::RECOVERY && !volumes.is_empty())
-        .then_some(Command::PurgeVolumes { volumes, stop_tasks: true })
+    (!volumes.is_empty()).then_some(Command::PurgeVolumes { volumes, stop_tasks: true })
 }
 
 fn instances_by_app(state: &ClusterState, tasks: &[TaskId]) -> BTreeMap<AppId, Vec<InstanceId>> {

@@ -10,7 +10,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_core::domain::access::TOKEN_PREFIX;
-use platformd_core::domain::{Access, AccessRole, Level, Timestamp};
+use platformd_core::domain::{Access, AccessRole, Timestamp};
 use platformd_core::state::{Command, TokenRow};
 
 const RANDOM_BYTES: usize = 32;
@@ -32,7 +32,7 @@ impl ClusterService {
     /// Returns the token, which is stored nowhere, and its row.
     ///
     /// # Errors
-    /// `Invalid`, `Conflict` if the name is taken or there are too many tokens, `NeedsLevel`, and any error from
+    /// `Invalid`, `Conflict` if the name is taken or there are too many tokens, and any error from
     /// proposing the command.
     pub async fn create_token(
         &self,
@@ -43,9 +43,6 @@ impl ClusterService {
     ) -> Result<(String, TokenRow), ServiceError> {
         check(name, &access, ttl).map_err(ServiceError::Invalid)?;
         let state = self.store.snapshot();
-        if state.level() < Level::ACCESS {
-            return Err(ServiceError::NeedsLevel(Level::ACCESS));
-        }
         if state.tokens.len() >= TOKENS_MAX {
             return Err(ServiceError::Conflict(format!("There are {TOKENS_MAX} tokens. Revoke some.")));
         }

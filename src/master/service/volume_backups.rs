@@ -9,7 +9,7 @@ use platformd_base::store::View;
 use platformd_core::api_types::volume_backups::{BackupTargetRequest, MoveRequest};
 use platformd_core::domain::volume_backup::BACKUP_SCHEDULE;
 use platformd_core::domain::{
-    AgentId, AppId, BackupPolicy, BackupStore, KeepRule, Level, StoreOptions, Timestamp, VolumeStatus,
+    AgentId, AppId, BackupPolicy, BackupStore, KeepRule, StoreOptions, Timestamp, VolumeStatus,
 };
 use platformd_core::planner::volume_moves::plan_move;
 use platformd_core::responses::volume_backups::OpenFinding;
@@ -59,13 +59,10 @@ pub fn volume_owner(state: &ClusterState, app: AppId) -> AppId {
 }
 
 impl ClusterService {
-    /// The current state, if it can have backups and moves.
-    ///
     /// # Errors
-    /// `NeedsLevel`, and any error from reading the state.
+    /// Any error from reading the state.
     pub async fn state_for_volume_jobs(&self) -> Result<View, ServiceError> {
-        let state = self.store.consistent_snapshot().await?;
-        if state.level() < Level::V0_3 { Err(ServiceError::NeedsLevel(Level::V0_3)) } else { Ok(state) }
+        Ok(self.store.consistent_snapshot().await?)
     }
 
     /// # Errors
@@ -107,15 +104,11 @@ impl ClusterService {
         let store = BackupStore { url, password, env, marker: None };
         store.check().map_err(invalid)?;
         let keep = request.keep.as_deref().map(KeepRule::parse).transpose().map_err(invalid)?;
-        let has_level = state.level() >= Level::V0_4;
-        if !has_level && (request.verify.is_some() || request.read_only.is_some() || request.adopt) {
-            return Err(ServiceError::NeedsLevel(Level::V0_4));
-        }
         let is_new = policy.is_none_or(|it| it.url != store.public_url());
         let earlier = policy.map(|it| it.options).unwrap_or_default();
         let options = StoreOptions {
             is_read_only: request.read_only.unwrap_or(earlier.is_read_only),
-            verify: request.verify.or(earlier.verify).or((is_new && has_level).then_some(true)),
+            verify: request.verify.or(earlier.verify).or(is_new.then_some(true)),
             adoption: request.adopt.then_some((state.epoch, now)).or(earlier.adoption.filter(|_| !is_new)),
         };
         if request.adopt && options.is_read_only {
@@ -142,13 +135,13 @@ impl ClusterService {
     /// `None` turns backups off, and deletes none.
     ///
     /// # Errors
-    /// `NeedsLevel`, and any error from encrypting the credentials or proposing the command.
+    /// Any error from encrypting the credentials or proposing the command.
     pub async fn set_backup_target(
         &self,
         caller: &Caller,
         target: Option<(BackupPolicy, &BackupStore)>,
     ) -> Result<(), ServiceError> {
-        let state = self.state_for_volume_jobs().await?;
+        let state = self.store.consistent_snapshot().await?;
         let seal = |(policy, store): (BackupPolicy, &BackupStore)| {
             let value = Plaintext::new(serde_json::to_vec(store).unwrap_or_default());
             self.keyring
@@ -168,7 +161,7 @@ impl ClusterService {
         caller: &Caller,
         name: Option<&str>,
     ) -> Result<Vec<PersistentVolume>, ServiceError> {
-        let state = self.state_for_volume_jobs().await?;
+        let state = self.store.consistent_snapshot().await?;
         super::volumes::check_can_change(&state)?;
         self.backup_store(&state)?;
         if state.volume_backups.writing_policy().is_none() {
@@ -240,7 +233,7 @@ impl ClusterService {
     /// # Errors
     /// `Conflict` while the brake of a restored cluster is on, and any error from proposing the command.
     pub async fn change_move(&self, caller: &Caller, change: MoveChange) -> Result<(), ServiceError> {
-        super::volumes::check_can_change(&*self.state_for_volume_jobs().await?)?;
+        super::volumes::check_can_change(&*self.store.consistent_snapshot().await?)?;
         self.propose_accepted(caller, Command::MoveVolume(Box::new(change))).await
     }
 

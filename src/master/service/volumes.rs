@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::{Caller, ClusterService, ServiceError, find_agent};
 use platformd_base::env::random_uuid;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
-use platformd_core::domain::{AgentId, AppId, InstanceId, Level, RunSpec, VolumeStatus};
+use platformd_core::domain::{AgentId, AppId, InstanceId, RunSpec, VolumeStatus};
 use platformd_core::scheduler::choose_restore_agent;
 use platformd_core::state::{
     Absence, AgentRow, ClusterState, Command, InstanceRow, PersistentVolume, Recovery, RecoveryChange,
@@ -80,31 +80,21 @@ pub(super) fn unclaimed_warning(state: &ClusterState, app: &AppId, spec: &RunSpe
     ))
 }
 
-fn check_level(state: &ClusterState) -> Result<(), ServiceError> {
-    if state.level() < Level::RECOVERY { Err(ServiceError::NeedsLevel(Level::RECOVERY)) } else { Ok(()) }
-}
-
 pub(super) fn check_can_change(state: &ClusterState) -> Result<(), ServiceError> {
     if state.is_braked_after_restore() {
         let text = "Volumes do not change while the brake of a restored cluster is on; run 'platformd brake release' first";
         return Err(ServiceError::Conflict(text.to_owned()));
     }
-    check_level(state)
+    Ok(())
 }
 
-/// The agent, if it can rename, export and import volumes.
-///
 /// # Errors
-/// If the cluster or the agent needs an upgrade.
+/// `Conflict` if the agent of a volume was removed.
 pub fn volume_agent<'a>(state: &'a ClusterState, agent: &AgentId) -> Result<&'a AgentRow, ServiceError> {
-    check_level(state)?;
-    let row = state.agents.get(agent).filter(|row| row.info.level >= Level::RECOVERY);
-    row.map(|row| &**row).ok_or_else(|| {
-        let host = hostname(state, agent);
-        ServiceError::Conflict(format!(
-            "Agent {host} is too old for this; upgrade it to the masters' version"
-        ))
-    })
+    let removed = || {
+        ServiceError::Conflict(format!("Agent {agent} was removed; 'platformd agents list' shows the others"))
+    };
+    state.agents.get(agent).map(|row| &**row).ok_or_else(removed)
 }
 
 /// Checks that `app` can get a volume on `agent`. Returns the instance that the new one replaces.
@@ -118,10 +108,6 @@ pub fn check_restore(
     mode: &RestoreMode,
 ) -> Result<Option<InstanceId>, ServiceError> {
     check_can_change(state)?;
-    let has_recoveries = state.level() >= Level::V0_4;
-    if *mode == RestoreMode::Directories && !has_recoveries {
-        return Err(ServiceError::NeedsLevel(Level::V0_4));
-    }
     if state.recoveries.running.contains(app) {
         return Err(ServiceError::Conflict(format!(
             "A recovery of '{app}' is running; wait for it, or end it with 'platformd volumes recover {app} --cancel'"
@@ -129,7 +115,7 @@ pub fn check_restore(
     }
     let is_future_project = match mode {
         RestoreMode::Directories => true,
-        RestoreMode::Replace(_) => has_recoveries && state.project_volumes.contains(app),
+        RestoreMode::Replace(_) => state.project_volumes.contains(app),
         RestoreMode::IfMissing | RestoreMode::Add => false,
     };
     if state.apps_needing_volume(app).next().is_some() || (is_future_project && !state.apps.contains(app)) {
@@ -220,7 +206,7 @@ fn check_project_restore(
     let Some(present) = state.project_volumes.get(project) else { return Ok(()) };
     let absence = state.absence(&present.agent, &present.volume);
     // Tasks on a lost machine never confirm their stop.
-    let gives_up_tasks = absence == Some(Absence::AgentUnreachable) && state.level() >= Level::V0_4;
+    let gives_up_tasks = absence == Some(Absence::AgentUnreachable);
     if state.has_volume_users(project) && !gives_up_tasks {
         return Err(ServiceError::Conflict(format!(
             "The volume of project '{project}' is in use; stop it first with 'platformd stop {project}'"
@@ -360,21 +346,18 @@ impl ClusterService {
         self.wait_for_volume(&agent, &instance).await?;
         let view = self.store.snapshot();
         let replace = check_restore(&view, &agent, &app, mode)?;
-        let has_recoveries = view.level() >= Level::V0_4;
         if view.apps.contains(&app) {
-            let mut commands =
-                vec![Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace }];
-            commands.extend(has_recoveries.then(|| RecoveryChange::RecordRestore(instance.clone()).into()));
+            let commands = vec![
+                Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace },
+                RecoveryChange::RecordRestore(instance.clone()).into(),
+            ];
             if let Some(refusal) = self.propose(caller, commands).await?.refusal() {
                 return Err(refusal.clone().into());
             }
-        } else if has_recoveries {
+        } else {
             let replaced = view.project_volumes.get(&app).map(|row| row.volume.clone());
             self.run_recovery(caller, Recovery::new(&view, app, agent.clone(), instance.clone(), replaced))
                 .await?;
-        } else {
-            let volume = Some((agent.clone(), instance.clone()));
-            self.propose_accepted(caller, Command::SetProjectVolume { project: app, volume }).await?;
         }
         self.wait_for_volume(&agent, &instance).await
     }

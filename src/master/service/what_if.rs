@@ -258,7 +258,11 @@ mod tests {
 
     fn service(strategy: Strategy) -> ClusterService {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::at(0));
-        ClusterService::new(Arc::new(InMemoryStore::new(Arc::clone(&clock))), clock, strategy)
+        ClusterService::new(
+            Arc::new(InMemoryStore::new(Arc::clone(&clock)).with_initial_state(TestCluster::default().state)),
+            clock,
+            strategy,
+        )
     }
 
     #[tokio::test]

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::domain::run_spec::lifecycle::RestartPolicy;
-use crate::domain::{AppId, Completion, InstanceId, Level, TaskState};
-use crate::state::Command;
+use crate::domain::{AppId, Completion, InstanceId, TaskState};
 use crate::testkit::{AppBuilder, TestCluster, an_app};
 
 fn release(version: &str) -> [AppBuilder; 2] {
@@ -15,7 +14,6 @@ fn release(version: &str) -> [AppBuilder; 2] {
 
 fn released() -> TestCluster {
     let mut cluster = TestCluster::with_agents(2);
-    cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
     cluster.deploy_together(&release("one"));
     cluster.settle();
     assert!(cluster.state.deployments.is_empty());

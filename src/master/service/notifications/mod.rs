@@ -26,7 +26,7 @@ impl ClusterService {
     /// Adds a receiver, or replaces its URL. `origin` is the part of the URL that is no secret.
     ///
     /// # Errors
-    /// `Invalid`, `Conflict`, `NeedsLevel`, and any error from encrypting the URL or proposing the command.
+    /// `Invalid`, `Conflict`, and any error from encrypting the URL or proposing the command.
     pub async fn set_receiver(
         &self,
         caller: &Caller,
@@ -41,7 +41,7 @@ impl ClusterService {
             );
             return Err(ServiceError::Invalid(text));
         }
-        let state = self.state_with_settings().await?;
+        let state = self.store.consistent_snapshot().await?;
         let conflict = match find_receiver(&state, name) {
             Ok(known) if known.kind != kind => {
                 format!("'{name}' is a {}. Choose another name.", known.kind.as_str())
@@ -57,9 +57,9 @@ impl ClusterService {
     /// Returns a state that still has the receiver.
     ///
     /// # Errors
-    /// `NotFound`, `NeedsLevel`, and any error from proposing the command.
+    /// `NotFound`, and any error from proposing the command.
     pub async fn remove_receiver(&self, caller: &Caller, name: &str) -> Result<View, ServiceError> {
-        let state = self.state_with_settings().await?;
+        let state = self.store.consistent_snapshot().await?;
         let key = find_receiver(&state, name)?.key();
         self.change_row(caller, key, SettingChange::Unset).await.map(|()| state)
     }
