@@ -11,6 +11,7 @@ pub mod endpoints;
 pub mod mesos;
 pub mod planner;
 pub mod protocol;
+pub mod requests;
 pub mod responses;
 pub mod scheduler;
 pub mod state;

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("planner", &["domain", "state", "scheduler"]),
     ("what_if", &["domain", "state", "scheduler", "planner"]),
     ("responses", &["domain", "api_types", "state", "scheduler", "planner"]),
+    ("requests", &["domain", "api_types", "state", "planner", "responses"]),
     ("store", &["domain", "state", "env"]),
     ("backup_file", &["domain", "state", "env"]),
     ("keyring", &["domain", "state"]),
@@ -77,6 +78,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "scheduler",
             "what_if",
             "responses",
+            "requests",
             "store",
             "keyring",
             "telemetry",
@@ -157,6 +159,7 @@ const ALL_MODULES: &[&str] = &[
     "planner",
     "what_if",
     "responses",
+    "requests",
     "wire",
     "store",
     "backup_file",
@@ -203,6 +206,7 @@ const PURE: &[&str] = &[
     "planner",
     "what_if",
     "responses",
+    "requests",
 ];
 
 /// What pure modules must not use, and why.

@@ -1,12 +1,14 @@
 //! Fills the bodies of `api_types` from the state.
 
 pub mod access;
+pub mod agents;
 mod app_data;
 mod backup_overview;
 pub mod brake;
 pub mod explain;
 pub mod failure;
 pub mod jobs;
+pub mod projects;
 mod recoveries;
 pub mod rollout;
 mod rollout_progress;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::{AppBuilder, an_agent, simulated_agent_updates};
 use crate::domain::{
-    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Level, Resources, TaskId, TaskState, TaskStatus,
-    Timestamp,
+    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Level, Resources, SERVICE_PORTS, TaskId,
+    TaskState, TaskStatus, Timestamp,
 };
 use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
+use crate::requests::{Request, RequestContext, RequestError, StartedDeployment, plan_request};
 use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, run_cycle};
 use crate::state::invariants::broken_invariants;
 use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placement, apply};
@@ -100,6 +101,24 @@ impl TestCluster {
         self.record(vec![an_agent(id).register()]);
     }
 
+    /// Plans a request as the leader does, and records its commands.
+    ///
+    /// # Errors
+    /// Those of [`plan_request`]. The state is then unchanged.
+    pub fn request(&mut self, request: impl Into<Request>) -> Result<StartedDeployment, RequestError> {
+        let id = DeploymentId::new(format!("d{}", self.next_number()));
+        let context = RequestContext {
+            now: self.now,
+            service_ports: SERVICE_PORTS,
+            password_error: Box::new(|_, _| None),
+        };
+        let (commands, started) = plan_request(&mut self.state.clone(), &request.into(), &id, &context)?;
+        let applied = self.record(commands);
+        assert_eq!(applied.refusals, [], "commands for an unchanged state are accepted");
+        Ok(StartedDeployment { index: applied.index, ..started })
+    }
+
+    /// Starts a deployment without the checks and rules of [`TestCluster::request`].
     pub fn deploy(&mut self, app: &AppBuilder) -> DeploymentId {
         self.deploy_together(std::slice::from_ref(app))
     }

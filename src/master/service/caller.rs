@@ -1,5 +1,6 @@
 //! Who asks for a change.
 
+use std::borrow::Borrow;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -47,6 +48,12 @@ impl AuditNotes {
 
     pub fn is_unchanged(&self) -> bool {
         self.is_unchanged.load(Ordering::Relaxed)
+    }
+}
+
+impl Borrow<Access> for Caller {
+    fn borrow(&self) -> &Access {
+        &self.access
     }
 }
 

@@ -9,21 +9,15 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, earlier_deployment, idempotent_result, plan, requested_spec};
-use super::groups::{Edits, GroupEdit};
 use super::stored_images::PendingRemoval;
-use super::{
-    DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions, authorization,
-};
+use super::{ServiceError, StartedDeployment};
 use crate::keyring::Keyring;
 use platformd_base::env::{self, Clock, random_uuid};
 use platformd_base::store::{StateStore, View};
-use platformd_core::domain::validate::SPEC_BYTES_MAX;
-use platformd_core::domain::{AppId, DeploymentId, Timestamp};
-use platformd_core::planner::next_version;
+use platformd_core::domain::{DeploymentId, Timestamp, parse_password_file};
+use platformd_core::requests::{Change, Request, RequestContext, plan_request, requested_spec};
 use platformd_core::state::{
-    Applied, ClusterState, Command, DeploymentRow, LogEntry, Refusal, SecretChange, StartDeployment, apply,
-    codec,
+    Applied, ClusterState, Command, Refusal, RequestKey, RequestResult, RequestRow, codec,
 };
 
 /// Maximum number of requests that wait to be planned.
@@ -31,9 +25,6 @@ const WAITING_MAX: usize = 4_096;
 
 /// Once a log entry reaches this size, no further requests are added to it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-
-/// Largest encoded deployment. With [`ENTRY_BYTES_MAX`] of others, it still fits into a log entry.
-const DEPLOYMENT_BYTES_MAX: usize = 30 << 20;
 
 /// After this time, no further requests are planned for the same log entry.
 const PLANNING_MAX: Duration = Duration::from_millis(20);
@@ -44,44 +35,10 @@ const PLAN_ATTEMPTS_MAX: u32 = 8;
 /// Changes of larger apps are planned on another thread.
 const SMALL_INSTANCES_MAX: usize = 100;
 
-pub(super) enum Change {
-    Apps(Vec<(AppId, Edit)>),
-    Group(GroupEdit),
-    Definitions(Definitions),
-    Project(AppId, super::ProjectEdit),
-    Undo(Edits),
-}
-
-impl Change {
-    /// Includes those that another request has changed since this one was compared with the state.
-    fn secrets(&self, state: &ClusterState) -> Vec<(String, SecretChange)> {
-        let Self::Definitions(definitions) = self else { return Vec::new() };
-        let overwritten = definitions.unchanged_secrets.iter().filter(|(name, change)| {
-            let revision = state.secrets.get(name).map(|row| row.revision);
-            matches!(change, SecretChange::Set { same_as, .. } if *same_as != revision)
-        });
-        definitions.secrets.iter().chain(overwritten).cloned().collect()
-    }
-
-    /// Whether planning it takes about as long as waking another thread.
-    fn is_small(&self, state: &ClusterState) -> bool {
-        let Self::Apps(apps) = self else { return false };
-        let [(app, edit)] = apps.as_slice() else { return false };
-        requested_spec(edit).is_some_and(|spec| spec.patterns().next().is_none())
-            && state.app_instances(app).nth(SMALL_INSTANCES_MAX).is_none()
-    }
-}
-
-pub(super) struct ChangeRequest {
-    pub(super) change: Change,
-    pub(super) instances_to_kill: InstancesToKill,
-    pub(super) options: WriteOptions,
-}
-
 type Outcome = Result<StartedDeployment, ServiceError>;
 
 struct WaitingRequest {
-    change: ChangeRequest,
+    change: Request,
     deployment: DeploymentId,
     /// Number of times that the request was planned again because its plan was outdated.
     attempts: u32,
@@ -115,8 +72,22 @@ impl ChangeQueue {
         Self { service_ports, keyring, ..self }
     }
 
+    pub(super) fn context(&self) -> RequestContext {
+        let keyring = self.keyring.clone();
+        let password_error = move |state: &ClusterState, name: &str| {
+            let sealed = state.secret_value(name, state.secrets.get(name)?.revision)?;
+            let value = keyring.open_secret(state, name, sealed).ok()?;
+            Some(parse_password_file(value.expose()).err()?.to_string())
+        };
+        RequestContext {
+            now: Timestamp::from_millis(self.clock.now_millis()),
+            service_ports: self.service_ports,
+            password_error: Box::new(password_error),
+        }
+    }
+
     /// Returns once the change is recorded or refused.
-    pub(super) async fn record(self: &Arc<Self>, change: ChangeRequest) -> Outcome {
+    pub(super) async fn record(self: &Arc<Self>, change: Request) -> Outcome {
         let (sender, mut outcome) = oneshot::channel();
         let deployment = DeploymentId::new(random_uuid().hyphenated().to_string());
         self.add(WaitingRequest { change, deployment, attempts: 0, outcome: sender })?;
@@ -152,10 +123,9 @@ impl ChangeQueue {
             }
             return;
         }
-        let (view, now) = (self.store.snapshot(), Timestamp::from_millis(self.clock.now_millis()));
-        let (service_ports, keyring) = (self.service_ports, self.keyring.clone());
-        let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| it.change.change.is_small(&view));
-        let plan = move || plan_entry(&view, now, service_ports, &keyring, waiting);
+        let (view, context) = (self.store.snapshot(), self.context());
+        let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| is_small(&view, &it.change.change));
+        let plan = move || plan_entry(&view, &context, waiting);
         let PlannedEntry { commands, requests, mut rest } =
             if is_quick { plan() } else { env::blocking(plan).await };
         let applied = if commands.is_empty() {
@@ -191,6 +161,41 @@ impl ChangeQueue {
     }
 }
 
+/// Whether planning a change takes about as long as waking another thread.
+fn is_small(state: &ClusterState, change: &Change) -> bool {
+    let Change::Apps(apps) = change else { return false };
+    let [(app, edit)] = apps.as_slice() else { return false };
+    requested_spec(edit).is_some_and(|spec| spec.patterns().next().is_none())
+        && state.app_instances(app).nth(SMALL_INSTANCES_MAX).is_none()
+}
+
+pub(super) fn idempotent_result(
+    state: &ClusterState,
+    request: Option<&RequestKey>,
+) -> Result<Option<StartedDeployment>, ServiceError> {
+    let Some(request) = request else { return Ok(None) };
+    let Some(row) = state.requests.get(&request.key) else { return Ok(None) };
+    if row.digest != request.digest {
+        return Err(ServiceError::IdempotencyKeyReused);
+    }
+    earlier_deployment(row).map(Some)
+}
+
+/// The deployment that an earlier request with the same idempotency key has started.
+fn earlier_deployment(row: &RequestRow) -> Result<StartedDeployment, ServiceError> {
+    match row.result.clone() {
+        RequestResult::Deployment { id: deployment, version, created } => Ok(StartedDeployment {
+            deployment,
+            version,
+            created,
+            index: row.index,
+            app: None,
+            warnings: Vec::new(),
+        }),
+        RequestResult::Run(_) => Err(ServiceError::IdempotencyKeyReused),
+    }
+}
+
 /// Whether a new plan for the current state may succeed.
 fn should_replan(refusal: &Refusal) -> bool {
     matches!(
@@ -219,13 +224,7 @@ struct PlannedRequest {
 }
 
 /// Plans requests in order until the entry is full.
-fn plan_entry(
-    view: &View,
-    now: Timestamp,
-    service_ports: (u16, u16),
-    keyring: &Keyring,
-    waiting: VecDeque<WaitingRequest>,
-) -> PlannedEntry {
+fn plan_entry(view: &View, context: &RequestContext, waiting: VecDeque<WaitingRequest>) -> PlannedEntry {
     let (mut state, started_at) = (ClusterState::clone(view), Instant::now());
     let mut entry = PlannedEntry { rest: waiting, ..PlannedEntry::default() };
     let mut bytes = 0;
@@ -234,8 +233,8 @@ fn plan_entry(
         if request.outcome.is_closed() {
             continue; // The client has disconnected.
         }
-        let sets_secrets = !request.change.change.secrets(&state).is_empty();
-        let (command, outcome) = match idempotent_result(&state, request.change.options.request.as_ref()) {
+        let sets_secrets = request.change.change.sets_secrets(&state);
+        let (command, outcome) = match idempotent_result(&state, request.change.key.as_ref()) {
             Ok(Some(earlier)) if earlier.index > view.index => {
                 // Repeats a request in this entry, whose index is not known yet.
                 entry.rest.push_front(request);
@@ -243,14 +242,14 @@ fn plan_entry(
             }
             Ok(Some(earlier)) => (None, Ok(earlier)),
             Err(error) => (None, Err(error)),
-            Ok(None) => match plan_request(&mut state, &request, now, service_ports, keyring) {
+            Ok(None) => match plan_request(&mut state, &request.change, &request.deployment, context) {
                 Ok((commands, started)) => {
                     let command = entry.commands.len();
                     bytes += commands.iter().map(codec::command_bytes).sum::<usize>();
                     entry.commands.extend(commands);
                     (Some(command), Ok(started))
                 }
-                Err(error) => (None, Err(error)),
+                Err(error) => (None, Err(error.into())),
             },
         };
         // The revisions of secrets are the index of this entry, to which later requests could not refer.
@@ -263,130 +262,16 @@ fn plan_entry(
     entry
 }
 
-/// Plans one request and applies its commands to `state`. The first command is its `StartDeployment`.
-fn plan_request(
-    state: &mut ClusterState,
-    request: &WaitingRequest,
-    now: Timestamp,
-    service_ports: (u16, u16),
-    keyring: &Keyring,
-) -> Result<(Vec<Command>, StartedDeployment), ServiceError> {
-    if state.deployments.len() >= DEPLOYMENTS_MAX {
-        return Err(ServiceError::TooManyDeployments(DEPLOYMENTS_MAX));
-    }
-    let WaitingRequest { change: ChangeRequest { change, instances_to_kill, options }, deployment, .. } =
-        request;
-    let (version, access) = (next_version(state, now), &options.caller.access);
-    let edits = match change {
-        Change::Apps(apps) => Edits::of_apps(state, apps.clone()),
-        Change::Group(edit) => Edits::of_group(state, edit)?,
-        Change::Definitions(definitions) => {
-            super::projects::check_omitted_writers(state, definitions)?;
-            Edits::of_definitions(state, definitions)
-        }
-        Change::Project(id, edit) => super::project_edits::edits(state, &options.caller, id, edit)?,
-        Change::Undo(edits) => edits.clone(),
-    };
-    let secrets = change.secrets(state);
-    let with_secrets = state.with_secrets(&secrets);
-    let planned = plan(access, &with_secrets, &edits, instances_to_kill, version, service_ports)?;
-    super::passwords::check_new_uses(&with_secrets, keyring, &planned.changes)?;
-    drop(with_secrets);
-    // Not a part of `plan`, since a dry run may name images that are yet to be pushed.
-    for version in planned.changes.iter().filter_map(|change| change.content.as_ref()) {
-        super::stored_images::check(state, state.current(&version.app).map(|it| &it.spec), &version.spec)?;
-    }
-    let mut cancelled = Vec::new();
-    if options.force {
-        let affected = planned.plan.affected_apps();
-        let touched = state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
-        cancelled.extend(touched.map(Arc::clone));
-        cancelled.iter().try_for_each(|row| authorization::deployment(access, state, row))?;
-    }
-    let start = StartDeployment {
-        id: deployment.clone(),
-        version,
-        plan: planned.plan,
-        changes: planned.changes,
-        groups: edits.groups.clone(),
-        assigned_ports: planned.assigned_ports,
-        force: options.force,
-        request: options.request.clone(),
-        is_rollback: edits.make_rollback(),
-        failed: None,
-        origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
-        secrets,
-    };
-    check_size(&start)?;
-    let mut extras = super::releases::plan(state, &options.caller, &edits, &start);
-    extras.extend(edits.extras);
-    let mut commands = vec![Command::StartDeployment(Box::new(start))];
-    if !extras.is_empty() {
-        commands.push(Command::RecordExtras { deployment: deployment.clone(), extras });
-    }
-    if let Change::Definitions(definitions) = change {
-        commands.extend(super::projects::record_directories(definitions, deployment));
-    }
-    let mut commands = try_apply(state, now, commands)?;
-    if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
-        let steps = finish_without_instances(state, &row);
-        commands.extend(try_apply(state, now, steps)?);
-    }
-    let (created, app, mut warnings) = (planned.created, planned.requested, planned.warnings);
-    // Who rolls back does not want the rest of the release.
-    if edits.apps.iter().all(|(_, edit)| edit.restored_version().is_none()) {
-        warnings.extend(cancelled.iter().flat_map(|row| super::cancelled_upgrades::left_behind(state, row)));
-    }
-    Ok((
-        commands,
-        StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
-    ))
-}
-
-fn check_size(start: &StartDeployment) -> Result<(), ServiceError> {
-    // A few definitions always fit, so most requests need not be encoded for this.
-    let may_exceed = start.changes.len() * SPEC_BYTES_MAX > DEPLOYMENT_BYTES_MAX / 2;
-    if may_exceed && codec::deployment_bytes(start) > DEPLOYMENT_BYTES_MAX {
-        let max = DEPLOYMENT_BYTES_MAX >> 20;
-        let message =
-            format!("One request may change at most {max} MiB of definitions. Change fewer apps at a time.");
-        return Err(ServiceError::Invalid(message));
-    }
-    Ok(())
-}
-
-fn try_apply(
-    state: &mut ClusterState,
-    now: Timestamp,
-    commands: Vec<Command>,
-) -> Result<Vec<Command>, Refusal> {
-    let entry = LogEntry { at: now, commands };
-    let applied = apply(state, state.index.saturating_add(1), &entry);
-    applied.refusal().map_or(Ok(entry.commands), |refusal| Err(refusal.clone()))
-}
-
-/// Finishes all steps of a deployment whose apps neither have nor need instances. This saves the log entry in which
-/// `controllers` would do so.
-fn finish_without_instances(state: &ClusterState, deployment: &DeploymentRow) -> Vec<Command> {
-    let needs_none = |app: &AppId| state.current(app).is_none_or(|current| current.spec.instances == 0);
-    let has_none = |app: &AppId| state.app_instances(app).next().is_none();
-    if !deployment.plan.affected_apps().iter().all(|app| needs_none(app) && has_none(app)) {
-        return Vec::new();
-    }
-    let steps = (0..).zip(&deployment.plan.steps);
-    steps.map(|(step, _)| Command::FinishStep { deployment: deployment.id.clone(), step }).collect()
-}
-
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use futures_util::future::{BoxFuture, FutureExt, join_all};
     use tokio::sync::watch;
 
     use super::*;
+    use crate::service::{Edit, WriteOptions};
     use platformd_base::env::ManualClock;
     use platformd_base::store::in_memory::InMemoryStore;
     use platformd_base::store::{Leadership, ProposeError, ReadError};
-    use platformd_core::state::RequestKey;
     use platformd_core::testkit::{AppBuilder, TestCluster, an_app};
 
     /// A store in which another change is recorded just before a proposal.
@@ -432,18 +317,18 @@ mod tests {
         (Arc::new(ChangeQueue::new(Arc::clone(&store) as Arc<dyn StateStore>, clock)), store)
     }
 
-    fn change(app: &AppBuilder, edit: Edit) -> ChangeRequest {
+    fn change(app: &AppBuilder, edit: Edit) -> Request {
         let options = WriteOptions::default();
         let change = Change::Apps(vec![(app.id(), edit)]);
-        ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options }
+        options.into_request(change)
     }
 
-    fn create(app: &AppBuilder) -> ChangeRequest {
+    fn create(app: &AppBuilder) -> Request {
         change(app, Edit::Create(Box::new(app.clone().spec())))
     }
 
     /// Queues all requests before the first one is planned.
-    async fn record_together(queue: &Arc<ChangeQueue>, requests: Vec<ChangeRequest>) -> Vec<Outcome> {
+    async fn record_together(queue: &Arc<ChangeQueue>, requests: Vec<Request>) -> Vec<Outcome> {
         let lock = Arc::clone(&queue.planning_lock).lock_owned().await;
         let count = requests.len();
         let release = async {
@@ -505,7 +390,7 @@ mod tests {
         let repeated = |digest: &str| {
             let mut request = create(&an_app("/web"));
             let key = RequestKey { key: "key".into(), digest: digest.into() };
-            request.options.request = Some(key);
+            request.key = Some(key);
             request
         };
         let outcomes = record_together(&queue, vec![repeated("a"), repeated("a"), repeated("b")]).await;

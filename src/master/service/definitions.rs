@@ -1,13 +1,11 @@
 //! Deploys the apps, pods and groups of users' files in one deployment, or previews that.
 
-use super::change_queue::{Change, ChangeRequest};
-use super::edits::{InstancesToKill, plan};
-use super::groups::Edits;
-use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOptions, authorization};
+use super::{Caller, ClusterService, Preview, ServiceError, StartedDeployment, WriteOptions};
 use platformd_core::api_types::definitions::VersionOutcome;
-use platformd_core::domain::{AppId, DeploymentId, Object, Permission, RunSpec, Timestamp};
-use platformd_core::planner::{Definitions, next_version, replaces_instances, unsuccessful_versions};
-use platformd_core::state::{AppChange, ClusterState, GroupChanges, MigrationResult, ReplacedVersion};
+use platformd_core::domain::{AppId, Object, Permission};
+use platformd_core::planner::{Definitions, unsuccessful_versions};
+use platformd_core::requests::{Change, authorization, check_directories, preview_definitions};
+use platformd_core::state::{ClusterState, MigrationResult, ReplacedVersion};
 
 /// The stored versions of an app or pod, the newest first.
 pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome> {
@@ -44,27 +42,6 @@ fn authorize(definitions: &Definitions, caller: &Caller) -> Result<(), ServiceEr
     })
 }
 
-/// What a deployment would change.
-pub struct Preview {
-    pub apps: Vec<AppPreview>,
-    pub groups: GroupChanges,
-    /// The release to which it rolls back.
-    pub restores: Option<u32>,
-    /// Running deployments that it could only replace by force.
-    pub locked_by: Vec<DeploymentId>,
-    /// See [`StartedDeployment::warnings`].
-    pub warnings: Vec<(AppId, String)>,
-    /// Those of `warnings` that a user confirms beforehand.
-    pub dangers: Vec<String>,
-}
-
-pub struct AppPreview {
-    pub app: AppId,
-    /// `None` if the app would be removed.
-    pub spec: Option<RunSpec>,
-    pub replaces_instances: bool,
-}
-
 impl ClusterService {
     /// # Errors
     /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
@@ -74,11 +51,8 @@ impl ClusterService {
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
         authorize(&definitions, &options.caller)?;
-        super::projects::check_directories(&definitions)?;
-        let change = Change::Definitions(definitions);
-        self.changes
-            .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
-            .await
+        check_directories(&definitions)?;
+        self.changes.record(options.into_request(Change::Definitions(definitions))).await
     }
 
     /// Plans [`Self::define`] on `state`, and records nothing. Call it on a blocking thread.
@@ -93,46 +67,7 @@ impl ClusterService {
     ) -> Result<Preview, ServiceError> {
         caller.note_unchanged();
         authorize(definitions, caller)?;
-        super::projects::check_directories(definitions)?;
-        super::projects::check_omitted_writers(state, definitions)?;
-        let state = &*state.with_secrets(&definitions.secrets);
-        self.preview_edits(caller, state, Edits::of_definitions(state, definitions))
-    }
-
-    pub(super) fn preview_edits(
-        &self,
-        caller: &Caller,
-        state: &ClusterState,
-        edits: Edits,
-    ) -> Result<Preview, ServiceError> {
-        let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
-        let planned =
-            plan(&caller.access, state, &edits, &InstancesToKill::new(), version, self.service_ports())?;
-        super::passwords::check_new_uses(state, &self.keyring, &planned.changes)?;
-        let affected = planned.plan.affected_apps();
-        let locks = state
-            .deployments
-            .values()
-            .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()));
-        let preview = |change: AppChange| AppPreview {
-            replaces_instances: (replaces_instances(state, &change)
-                || state.has_unfinished_upgrade(&change.app))
-                && state.current(&change.app).is_some_and(|current| current.spec.instances > 0),
-            spec: change.content.map(|version| version.spec),
-            app: change.app,
-        };
-        let removed = planned.removed_last.into_iter().map(|app| AppPreview {
-            app,
-            spec: None,
-            replaces_instances: false,
-        });
-        Ok(Preview {
-            apps: planned.changes.into_iter().map(preview).chain(removed).collect(),
-            restores: edits.release.and_then(|release| release.about.restores),
-            groups: edits.groups,
-            warnings: planned.warnings,
-            dangers: planned.dangers,
-            locked_by: locks.map(|row| row.id.clone()).collect(),
-        })
+        check_directories(definitions)?;
+        Ok(preview_definitions(&caller.access, state, definitions, &self.changes.context())?)
     }
 }

@@ -3,6 +3,7 @@
 use crate::keyring::KeyringError;
 use platformd_base::store::{ProposeError, ReadError};
 use platformd_core::domain::{AppId, Denial, DeploymentId, Level, Violation};
+use platformd_core::requests::RequestError;
 use platformd_core::state::Refusal;
 
 /// Why a request was not carried out. The API maps it to a status code.
@@ -54,6 +55,24 @@ pub enum ServiceError {
     /// The change may or may not be recorded. A retry with the same idempotency key is safe.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
+}
+
+impl From<RequestError> for ServiceError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Violations(violations) => Self::Violations(violations),
+            RequestError::Forbidden(denial) => Self::Forbidden(denial),
+            RequestError::NotFound(text) => Self::NotFound(text),
+            RequestError::AppExists(app) => Self::AppExists(app),
+            RequestError::Conflict(text) => Self::Conflict(text),
+            RequestError::HostInUse(text) => Self::HostInUse(text),
+            RequestError::Invalid(text) => Self::Invalid(text),
+            RequestError::VersionConflict(app) => Self::VersionConflict(app),
+            RequestError::TooManyDeployments(count) => Self::TooManyDeployments(count),
+            RequestError::PortsExhausted { from, to } => Self::PortsExhausted { from, to },
+            RequestError::Refused(refusal) => refusal.into(),
+        }
+    }
 }
 
 impl From<ProposeError> for ServiceError {

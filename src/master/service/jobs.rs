@@ -10,6 +10,7 @@ use platformd_core::domain::{
     AppId, Denial, InstanceId, JobId, Object, RunCause, RunId, RunSpec, Schedule, Timestamp,
 };
 use platformd_core::planner::{plan_start, run_like};
+use platformd_core::requests::check_stored_images;
 use platformd_core::state::{
     ClusterState, Command, JobContent, JobRow, PutJob, Refusal, RequestKey, RequestResult, StartRun,
 };
@@ -289,7 +290,7 @@ fn check_job(
     authorization::job_definition(&caller.access, state, id, &content.definition)?;
     check_dependencies(state, id, &content, &planned.jobs)?;
     let spec = &content.definition.spec;
-    super::stored_images::check(state, stored, spec)?;
+    check_stored_images(state, stored, spec)?;
     // The schedule of a job whose app is gone can still be changed.
     if let Some(like) = spec.like.as_ref().filter(|_| stored != Some(spec))
         && let Err(reason) = run_like(spec, like, planned.app(state, &like.app))

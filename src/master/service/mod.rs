@@ -1,49 +1,33 @@
 //! Requests of clients, independent of HTTP and JSON.
 //!
-//! [`ClusterService`] plans changes of apps one after another, each based on the result of the previous one.
+//! [`ClusterService`] lets [`platformd_core::requests`] plan changes of apps one after another, each based on the result of
+//! the previous one.
 
 mod app_health;
-mod authorization;
 mod autoscaling;
 mod brake;
 mod caller;
-mod cancelled_upgrades;
 mod certificates;
 mod change_queue;
+mod changes;
 mod datacenters;
 mod definitions;
 mod deployments;
 mod drain;
-mod edits;
 mod error;
 mod flags;
-mod groups;
-mod hosts;
 mod instance_tallies;
 mod jobs;
 mod joins;
 mod key_status;
 mod kv;
 pub mod notifications;
-mod passwords;
-mod project_addresses;
-mod project_edits;
-mod project_info;
-mod projects;
 mod quotas;
 mod rebalance;
 mod recoveries;
-mod releases;
-mod repeated_migrations;
-mod rollbacks;
-mod rollouts;
-mod running_migrations;
 mod secrets;
-mod service_ports;
 mod settings;
 pub mod status;
-mod stopped_apps;
-mod stopped_migrations;
 mod stored_images;
 mod tasks;
 mod tokens;
@@ -59,22 +43,21 @@ use parking_lot::Mutex;
 use crate::keyring::Keyring;
 use platformd_base::env::Clock;
 use platformd_base::store::{SessionRenewals, StateStore};
-use platformd_core::domain::{AgentId, AppId, AppVersion, DeploymentId, SpecVersion, Strategy};
+use platformd_core::domain::{AgentId, AppId, Strategy};
+use platformd_core::requests::{Change, InstancesToKill, Request, authorization};
 use platformd_core::state::{Applied, Command, InstanceRow, RequestKey};
 use platformd_core::what_if::ResilienceReport;
 
 pub use app_health::{AppHealth, app_health};
-pub use authorization::{authorize_output, authorize_task, can_use_session};
 pub use caller::{AuditNotes, Caller};
 pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCertificate, host_statuses};
 use change_queue::ChangeQueue;
 pub use datacenters::check_new_link;
-pub use definitions::{AppPreview, Preview, version_outcomes};
+pub use definitions::version_outcomes;
 pub use deployments::Cancel;
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
 pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
-pub use groups::GroupEdit;
 pub use instance_tallies::InstanceTallies;
 pub use jobs::{JobError, NewSchedules, Planned, ScheduleChange};
 pub use joins::{JOIN_TOKEN_TTL, find_unregistered_agent, secret_digest, unregistered_agents};
@@ -85,25 +68,25 @@ pub use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name}
 pub use platformd_core::domain::access::TOKEN_PREFIX;
 pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
 pub use platformd_core::planner::{Definitions, Edit};
+pub use platformd_core::requests::authorization::{authorize_output, authorize_task, can_use_session};
+pub use platformd_core::requests::{
+    AppPreview, GroupEdit, Preview, ProjectEdit, SecretUser, StartedDeployment, missing_secrets,
+    port_warnings, secret_users,
+};
+pub use platformd_core::responses::projects::{project_info, release_info};
 pub use platformd_core::responses::{
     RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
 };
 pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
-pub use project_edits::ProjectEdit;
-pub use project_info::{project_info, release_info};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery};
-pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
-pub use service_ports::port_warnings;
+pub use secrets::{Replace, SecretOutcome, secret_storage};
 pub use tasks::KillMode;
 pub use tokens::token_digest;
 pub use volume_backups::{find_volumes, plan_requested_move, volume_owner};
 pub use volumes::{RestoreMode, check_restore, find_volume, restore_agent, volume_agent};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
-
-/// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
-pub const DEPLOYMENTS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default)]
 pub struct WriteOptions {
@@ -116,20 +99,17 @@ pub struct WriteOptions {
     pub app_uri: Option<String>,
 }
 
-/// A deployment that a request started.
-#[derive(Clone, Debug)]
-pub struct StartedDeployment {
-    pub deployment: DeploymentId,
-    /// New version of the changed apps.
-    pub version: SpecVersion,
-    /// Whether the request created an app.
-    pub created: bool,
-    /// Log index of the change.
-    pub index: u64,
-    /// After [`Edit::Create`]: the app as requested, without assigned service ports.
-    pub app: Option<AppVersion>,
-    /// About the definitions in the request, each with its app.
-    pub warnings: Vec<(AppId, String)>,
+impl WriteOptions {
+    fn into_request(self, change: Change) -> Request {
+        Request {
+            change,
+            instances_to_kill: InstancesToKill::new(),
+            force: self.force,
+            key: self.request,
+            origin: self.caller.origin(self.app_uri),
+            access: self.caller.access,
+        }
+    }
 }
 
 pub struct ClusterService {

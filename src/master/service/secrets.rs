@@ -1,26 +1,19 @@
 //! Sets and deletes secrets, and creates recovery keys.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
-use super::passwords::{self, has_passwords_in};
 use super::{Caller, ClusterService, Definitions, ServiceError};
 use crate::keyring::{Plaintext, RecoveryKey};
 use platformd_base::store::View;
 use platformd_core::api_types::secrets::SecretStorage;
-use platformd_core::domain::{
-    AppId, JobId, Object, Permission, RunSpec, SECRET_BYTES_MAX, parse_secret_name,
-};
+use platformd_core::domain::{Object, Permission, SECRET_BYTES_MAX, parse_secret_name};
+use platformd_core::requests::{check_password_value, describe_secret_users};
 use platformd_core::state::{ClusterState, Command, SecretChange};
 
 const SECRETS_MAX: usize = 10_000;
 
 /// A new value is compared with this many of the latest revisions.
 const COMPARED_REVISIONS_MAX: usize = 100;
-
-/// Maximum number of apps and jobs that an error names.
-const NAMED_USERS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretOutcome {
@@ -36,61 +29,6 @@ pub enum Replace {
     RecoveryKey,
     /// Also a data key that the leader cannot open. All that it encrypts is lost.
     LostDataKey,
-}
-
-/// An app, a pod or a job whose definition names a secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SecretUser<'a> {
-    App(&'a AppId),
-    Job(&'a JobId),
-}
-
-impl fmt::Display for SecretUser<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::App(app) => app.fmt(f),
-            Self::Job(job) => write!(f, "job {job}"),
-        }
-    }
-}
-
-impl SecretUser<'_> {
-    pub fn is_visible_to(self, caller: &Caller) -> bool {
-        caller.access.can_see(match self {
-            Self::App(app) => Object::App(app),
-            Self::Job(job) => Object::Job(job.as_str()),
-        })
-    }
-}
-
-fn definitions(state: &ClusterState) -> impl Iterator<Item = (SecretUser<'_>, &RunSpec)> {
-    let apps =
-        state.apps.values().filter_map(|row| Some((SecretUser::App(&row.id), &state.current(&row.id)?.spec)));
-    apps.chain(state.jobs.values().map(|row| (SecretUser::Job(&row.id), &row.definition.spec)))
-}
-
-/// By name of the secret. Reads every app and job.
-pub fn secret_users(state: &ClusterState) -> BTreeMap<String, Vec<SecretUser<'_>>> {
-    let mut users: BTreeMap<String, Vec<SecretUser>> = BTreeMap::new();
-    for (user, spec) in definitions(state) {
-        let mut names = spec.secret_names();
-        names.extend(spec.password_secrets().map(|(_, name)| name));
-        names.into_iter().for_each(|name| users.entry(name).or_default().push(user));
-    }
-    users
-}
-
-/// One warning for each secret of a definition that the cluster lacks.
-pub fn missing_secrets(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
-    let missing = spec.secret_names().into_iter().filter(|name| !state.secrets.contains(name));
-    let warning = |name: String| {
-        if spec.secret_revisions.contains_key(&name) {
-            format!("secret {name} was deleted; the app keeps its last value")
-        } else {
-            format!("secret {name} is not in the cluster; set it, or put it into the agents' --secrets-dir")
-        }
-    };
-    missing.map(warning).collect()
 }
 
 impl ClusterService {
@@ -169,7 +107,7 @@ impl ClusterService {
         }
         let state = self.store.consistent_snapshot().await?;
         for (name, (_, value)) in names.iter().zip(secrets) {
-            passwords::check_value(&state, name, value.expose())?;
+            check_password_value(&state, name, value.expose())?;
         }
         let new = names.iter().filter(|name| !state.secrets.contains(*name)).count();
         if new > 0 && state.secrets.len() + new > SECRETS_MAX {
@@ -214,7 +152,8 @@ impl ClusterService {
         if !state.secrets.contains(&name) {
             return Err(ServiceError::NotFound(format!("Secret '{name}' does not exist")));
         }
-        if let Some(users) = (!force).then(|| describe_users(&state, caller, &name)).flatten() {
+        if let Some(users) = (!force).then(|| describe_secret_users(&state, &caller.access, &name)).flatten()
+        {
             return Err(ServiceError::Conflict(format!(
                 "Secret '{name}' is used by {users}. Remove it there first, or use force: apps then keep its last \
                  value, ports with its passwords admit nobody, and new runs of jobs need a file on their agent."
@@ -257,19 +196,6 @@ fn authorized_name(caller: &Caller, name: &str) -> Result<String, ServiceError> 
     let name = parse_secret_name(name).map_err(|message| ServiceError::Invalid(message.to_owned()))?;
     caller.authorize(Permission::Deploy, Object::Secret(&name))?;
     Ok(name)
-}
-
-/// `None` if there are none. Users outside the caller's scope are only counted.
-fn describe_users(state: &ClusterState, caller: &Caller, name: &str) -> Option<String> {
-    let users: Vec<SecretUser> = definitions(state)
-        .filter(|(_, spec)| spec.has_secret(name) || has_passwords_in(spec, name))
-        .map(|(user, _)| user)
-        .collect();
-    let visible = users.iter().filter(|user| user.is_visible_to(caller));
-    let mut names: Vec<String> = visible.take(NAMED_USERS_MAX).map(ToString::to_string).collect();
-    let others = users.len() - names.len();
-    names.extend((others > 0).then(|| format!("{others} other apps or jobs")));
-    (!users.is_empty()).then(|| names.join(", "))
 }
 
 pub fn secret_storage(state: &ClusterState, name: &str, is_locked: bool) -> SecretStorage {

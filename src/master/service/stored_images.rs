@@ -1,4 +1,4 @@
-//! Records and deletes stored images, and refuses definitions that name one which does not exist.
+//! Records and deletes stored images.
 
 use std::sync::Arc;
 
@@ -9,23 +9,8 @@ use platformd_base::store::{ProposeError, StateStore};
 use platformd_core::domain::stored_image::STORED_IMAGES_MAX;
 use platformd_core::domain::{Blob, RunSpec, Timestamp, format_size};
 use platformd_core::planner::stored_images::{ImageRemovals, images_to_remove};
+use platformd_core::requests::check_stored_images;
 use platformd_core::state::{ClusterState, Command};
-
-/// A definition may keep the images of the `current` one, so that it can still be scaled.
-pub(super) fn check(
-    state: &ClusterState,
-    current: Option<&RunSpec>,
-    spec: &RunSpec,
-) -> Result<(), ServiceError> {
-    let is_kept = |image: &str| current.is_some_and(|it| it.stored_images().any(|own| own == image));
-    match spec.stored_images().find(|image| !state.stored_images.contains(*image) && !is_kept(image)) {
-        Some(image) => Err(ServiceError::Invalid(format!(
-            "The masters do not have the image {image}: it was never pushed, or was deleted for its age or to make room. \
-             Push it with 'platformd images push', or deploy its source again."
-        ))),
-        None => Ok(()),
-    }
-}
 
 /// Whether the log may hold a removal of images that the state does not show yet. An entry can still be committed after its
 /// proposal has timed out, or its client has left.
@@ -79,7 +64,7 @@ impl ClusterService {
         }
         let mut removal = self.changes.planning_lock.lock().await;
         removal.settle(&*self.store).await?;
-        check(&self.store.snapshot(), current, spec)?;
+        check_stored_images(&self.store.snapshot(), current, spec)?;
         Ok(Some(removal))
     }
 

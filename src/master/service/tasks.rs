@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, TaskId};
+use platformd_core::requests::{Change, Request};
 use platformd_core::state::{ClusterState, Command, RecoveryChange};
 
 /// What happens to the instances of killed tasks.
@@ -57,7 +58,8 @@ impl ClusterService {
                 let scale_down = |ids: &Vec<_>| Edit::ScaleDown(u32::try_from(ids.len()).unwrap_or(u32::MAX));
                 let edits =
                     instances_to_kill.iter().map(|(app, ids)| (app.clone(), scale_down(ids))).collect();
-                self.edit_apps_and_kill(edits, instances_to_kill, options).await.map(Some)
+                let request = Request { instances_to_kill, ..options.into_request(Change::Apps(edits)) };
+                self.changes.record(request).await.map(Some)
             }
         }
     }

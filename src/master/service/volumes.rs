@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::{Caller, ClusterService, ServiceError, find_agent};
 use platformd_base::env::random_uuid;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
-use platformd_core::domain::{AgentId, AppId, InstanceId, RunSpec, VolumeStatus};
+use platformd_core::domain::{AgentId, AppId, InstanceId, VolumeStatus};
 use platformd_core::scheduler::choose_restore_agent;
 use platformd_core::state::{
     Absence, AgentRow, ClusterState, Command, InstanceRow, PersistentVolume, Recovery, RecoveryChange,
@@ -64,20 +64,6 @@ fn find_among<'a>(
 
 fn hostname<'a>(state: &'a ClusterState, agent: &AgentId) -> &'a str {
     state.agents.get(agent).map_or("", |row| &row.info.hostname)
-}
-
-/// Says so if new instances of `spec` start with empty volumes, although an agent has unclaimed ones of the app. The release
-/// of a restored cluster's brake checks this itself.
-pub(super) fn unclaimed_warning(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<String> {
-    let holders = || state.app_instances(app).filter(|row| row.has_volumes).count();
-    if !spec.is_resident() || state.is_braked_after_restore() || holders() >= spec.instances as usize {
-        return None;
-    }
-    let volumes = state.persistent_volumes(Some(app));
-    let name = volumes.iter().find(|volume| volume.status == VolumeStatus::Unclaimed)?.instance.short();
-    Some(format!(
-        "new instances start with empty volumes, although {app} has an unclaimed one; see 'platformd volumes restore {name}'"
-    ))
 }
 
 pub(super) fn check_can_change(state: &ClusterState) -> Result<(), ServiceError> {

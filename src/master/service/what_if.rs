@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, plan};
-use super::groups::Edits;
 use super::{ClusterService, Definitions, ServiceError, find_agent};
 use platformd_base::env;
 use platformd_base::store::View;
 use platformd_core::domain::agent_limits::attributes_error;
 use platformd_core::domain::{
-    Access, AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources,
-    SpecVersion, Timestamp, Violation,
+    AgentId, AgentInfo, Attributes, Incarnation, PortRanges, Reserved, Resources, SpecVersion, Timestamp,
+    Violation,
 };
 use platformd_core::planner::next_version;
+use platformd_core::requests::simulated_deployment;
 use platformd_core::scheduler::IneligibleAgents;
-use platformd_core::state::{ClusterState, Command, StartDeployment};
+use platformd_core::state::{ClusterState, Command};
 use platformd_core::what_if::{Outcome, ResilienceReport, Simulation, resilience_report};
 
 /// Maximum number of concurrent simulations; each may keep a core busy.
@@ -161,30 +160,13 @@ fn apply_scenario(
     if scenario.definitions.apps.is_empty() && scenario.definitions.groups.is_empty() {
         return Ok(());
     }
-    let edits = Edits::of_definitions(simulation.state(), &scenario.definitions);
-    // Nothing is recorded, and a viewer may simulate any change.
-    let planned = plan(
-        &Access::default(),
+    let start = simulated_deployment(
         simulation.state(),
-        &edits,
-        &InstancesToKill::new(),
+        &scenario.definitions,
         version,
         service_ports,
+        scenario.force,
     )?;
-    let start = StartDeployment {
-        id: DeploymentId::new("what-if"),
-        version,
-        plan: planned.plan,
-        changes: planned.changes,
-        groups: edits.groups,
-        assigned_ports: planned.assigned_ports,
-        force: scenario.force,
-        secrets: Vec::new(),
-        request: None,
-        is_rollback: false,
-        failed: None,
-        origin: None,
-    };
     let applied = simulation.record(vec![Command::StartDeployment(Box::new(start))]);
     applied.refusals.into_iter().next().map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
 }

@@ -1,9 +1,9 @@
 //! What a definition without `instances` does to an app that has none.
 
-use super::Edit;
-use super::project_info::{is_stopped, spec_before_stop};
-use platformd_core::domain::{AppId, RunSpec};
-use platformd_core::state::{ClusterState, ReplacedVersion};
+use crate::domain::{AppId, RunSpec};
+use crate::planner::Edit;
+use crate::responses::projects::{is_stopped, spec_before_stop};
+use crate::state::{ClusterState, ReplacedVersion};
 
 /// Starts the new apps that were scaled to 0 for lack of their migration. Returns a warning for each other app that stays stopped.
 pub(super) fn start_held_back(state: &ClusterState, edits: &mut [(AppId, Edit)]) -> Vec<(AppId, String)> {

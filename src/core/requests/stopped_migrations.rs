@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::cancelled_upgrades::refusal;
 use super::edits::version_after;
-use super::project_info::is_stopped;
-use super::{ServiceError, authorization};
-use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::domain::{Access, AppId, AppVersion, Plan, SpecChange};
-use platformd_core::planner::{Edit, replaces_instances};
-use platformd_core::state::{AppChange, ClusterState};
+use super::{RequestError, authorization};
+use crate::api_types::app_data::AppDataInfo;
+use crate::domain::{Access, AppId, AppVersion, Plan, SpecChange};
+use crate::planner::{Edit, replaces_instances};
+use crate::responses::projects::is_stopped;
+use crate::state::{AppChange, ClusterState};
 
 /// Returns a warning for each new definition that starts while a changed or failed migration of it stays stopped.
 ///
@@ -21,7 +21,7 @@ pub(super) fn check(
     state: &ClusterState,
     edits: &[(AppId, Edit)],
     changes: &[AppChange],
-) -> Result<Vec<(AppId, String)>, ServiceError> {
+) -> Result<Vec<(AppId, String)>, RequestError> {
     let mut warnings = Vec::new();
     for new in new_dependents(state, edits, changes) {
         for migration in state.needed_migrations(&new.app, &new.spec) {

@@ -2,18 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::change_queue::{Change, ChangeRequest};
-use super::edits::{InstancesToKill, plan};
+use super::RequestError;
 use super::releases::ReleaseRequest;
-use super::{Caller, ClusterService, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
-use platformd_base::env;
-use platformd_core::domain::group::{enclosing_groups, parent_group};
-use platformd_core::domain::{
-    AppId, GroupDefinition, GroupSettings, Object, Permission, Plan, ROOT_GROUP, RunSpec, SpecVersion,
-    Timestamp, Violation,
-};
-use platformd_core::planner::next_version;
-use platformd_core::state::{ClusterState, DeploymentExtra, GroupChanges};
+use crate::domain::group::{enclosing_groups, parent_group};
+use crate::domain::{AppId, GroupDefinition, GroupSettings, ROOT_GROUP, RunSpec, SpecVersion, Violation};
+use crate::planner::{Definitions, Edit};
+use crate::state::{ClusterState, DeploymentExtra, GroupChanges};
 
 /// A change of a group and everything in it.
 #[derive(Clone, Debug)]
@@ -42,59 +36,20 @@ pub enum GroupEdit {
 }
 
 impl GroupEdit {
-    fn authorize(&self, caller: &Caller) -> Result<(), ServiceError> {
-        let group = match self {
+    pub fn group(&self) -> &str {
+        match self {
             Self::Create(definition) | Self::Put(definition) => &definition.id,
             Self::Scale { group, .. }
             | Self::Rollback { group, .. }
             | Self::EnforceRole { group, .. }
             | Self::Remove { group } => group,
-        };
-        caller.note_object(group.as_str());
-        caller.authorize(Permission::Deploy, Object::Group(group))
-    }
-}
-
-impl ClusterService {
-    /// Changes a group in one deployment.
-    ///
-    /// # Errors
-    /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
-    pub async fn edit_group(
-        &self,
-        edit: GroupEdit,
-        options: WriteOptions,
-    ) -> Result<StartedDeployment, ServiceError> {
-        edit.authorize(&options.caller)?;
-        let change = Change::Group(edit);
-        self.changes
-            .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
-            .await
-    }
-
-    /// The steps of the deployment that [`Self::edit_group`] would start.
-    ///
-    /// # Errors
-    /// The errors of [`Self::edit_group`], except for locked apps.
-    pub async fn plan_group(&self, caller: &Caller, edit: GroupEdit) -> Result<Plan, ServiceError> {
-        caller.note_unchanged();
-        edit.authorize(caller)?;
-        let (state, access) = (self.store.snapshot(), caller.access.clone());
-        let version = next_version(&state, Timestamp::from_millis(self.clock.now_millis()));
-        let (service_ports, keyring) = (self.service_ports(), self.keyring.clone());
-        let work = move || {
-            let edits = Edits::of_group(&state, &edit)?;
-            let planned = plan(&access, &state, &edits, &InstancesToKill::new(), version, service_ports)?;
-            super::passwords::check_new_uses(&state, &keyring, &planned.changes)?;
-            Ok(planned.plan)
-        };
-        env::blocking(work).await
+        }
     }
 }
 
 /// Edits of apps, and the changes of groups that belong to them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Edits {
+pub struct Edits {
     pub(super) apps: Vec<(AppId, Edit)>,
     pub(super) groups: GroupChanges,
     /// Whether error messages must name the app.
@@ -155,17 +110,17 @@ impl Edits {
         }
     }
 
-    pub(super) fn of_group(state: &ClusterState, edit: &GroupEdit) -> Result<Self, ServiceError> {
+    pub(super) fn of_group(state: &ClusterState, edit: &GroupEdit) -> Result<Self, RequestError> {
         let mut editor = Editor { state, apps: BTreeMap::new(), groups: GroupChanges::new() };
         match edit {
             GroupEdit::Create(definition) => {
                 let id = definition.id.as_str();
                 if state.has_group(id) {
                     let message = format!("Group {id} is already created. Use PUT to change this group.");
-                    return Err(ServiceError::Conflict(message));
+                    return Err(RequestError::Conflict(message));
                 }
                 if state.apps.contains(id) {
-                    return Err(ServiceError::Conflict(format!("An app with the path {id} already exists.")));
+                    return Err(RequestError::Conflict(format!("An app with the path {id} already exists.")));
                 }
                 editor.put(definition);
             }
@@ -228,8 +183,8 @@ fn replace_empty_group(state: &ClusterState, app: &AppId, changes: &mut GroupCha
     }
 }
 
-fn existing(state: &ClusterState, group: &str) -> Result<(), ServiceError> {
-    let missing = || ServiceError::NotFound(format!("Group '{group}' does not exist"));
+fn existing(state: &ClusterState, group: &str) -> Result<(), RequestError> {
+    let missing = || RequestError::NotFound(format!("Group '{group}' does not exist"));
     state.has_group(group).then_some(()).ok_or_else(missing)
 }
 
@@ -291,14 +246,14 @@ impl Editor<'_> {
         self.groups.extend(removed.map(|(group, _)| (group.clone(), None)));
     }
 
-    fn roll_back(&mut self, group: &str, version: SpecVersion) -> Result<(), ServiceError> {
+    fn roll_back(&mut self, group: &str, version: SpecVersion) -> Result<(), RequestError> {
         let earlier = self
             .state
             .groups_at(version)
             .map(|earlier| (earlier.apps(self.state, group), earlier.groups(self.state, group)));
         let (apps, groups) =
             earlier.filter(|(apps, groups)| !apps.is_empty() || !groups.is_empty()).ok_or_else(|| {
-                ServiceError::Invalid(format!("Group {group} not available in version {version}"))
+                RequestError::Invalid(format!("Group {group} not available in version {version}"))
             })?;
         self.remove_apps(group, |_| false);
         self.remove_groups(group, |_| false);
@@ -308,7 +263,7 @@ impl Editor<'_> {
     }
 
     /// Marathon rejects a change of `enforceRole` together with changes of apps.
-    fn check_role_change(&self, definition: &GroupDefinition) -> Result<(), ServiceError> {
+    fn check_role_change(&self, definition: &GroupDefinition) -> Result<(), RequestError> {
         let id = definition.id.as_str();
         let current = self.state.groups.get(id).and_then(|settings| settings.enforce_role);
         let new = definition.enforce_role.unwrap_or_default();
@@ -335,6 +290,6 @@ impl Editor<'_> {
         }
         let message = "enforceRole cannot be modified in a request that adds, removes or modifies services; \
                        change it with PATCH /v2/groups/{id}";
-        Err(ServiceError::Violations(vec![Violation::new("/enforceRole", message)]))
+        Err(RequestError::Violations(vec![Violation::new("/enforceRole", message)]))
     }
 }

@@ -2,21 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::change_queue::{Change, ChangeRequest};
-use super::edits::InstancesToKill;
 use super::groups::{Edits, GroupEdit};
-use super::project_info::{is_stopped, jobs_of, made_secrets, spec_before_stop};
 use super::releases::ReleaseRequest;
-use super::{
-    Caller, ClusterService, Edit, Preview, SecretUser, ServiceError, StartedDeployment, WriteOptions,
-    authorization, cancelled_upgrades, secret_users,
-};
-use platformd_core::api_types::projects::RollbackRequest;
-use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{AppId, Object, Permission, RunSpec, SpecVersion};
-use platformd_core::planner::migrations_and_dependents;
-use platformd_core::planner::releases::{plan_rollback, undo_waiting_upgrade};
-use platformd_core::state::{ClusterState, DeploymentExtra, InstanceRow, Release};
+use super::{RequestError, SecretUser, authorization, cancelled_upgrades, secret_users};
+use crate::api_types::projects::RollbackRequest;
+use crate::domain::group::is_in_group;
+use crate::domain::{Access, AppId, Object, Permission, RunSpec, SpecVersion, authorize};
+use crate::planner::releases::{plan_rollback, undo_waiting_upgrade};
+use crate::planner::{Edit, migrations_and_dependents};
+use crate::responses::projects::{is_stopped, jobs_of, made_secrets, spec_before_stop};
+use crate::state::{ClusterState, DeploymentExtra, InstanceRow, Release};
 
 #[derive(Clone, Debug)]
 pub enum ProjectEdit {
@@ -30,53 +25,23 @@ pub enum ProjectEdit {
     Delete,
 }
 
-impl ClusterService {
-    /// # Errors
-    /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
-    pub async fn edit_project(
-        &self,
-        id: AppId,
-        edit: ProjectEdit,
-        options: WriteOptions,
-    ) -> Result<StartedDeployment, ServiceError> {
-        options.caller.note_object(id.as_str());
-        let change = Change::Project(id, edit);
-        self.changes
-            .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
-            .await
-    }
-
-    /// Plans [`Self::edit_project`] on `state`, and records nothing. Call it on a blocking thread.
-    pub fn preview_project(
-        &self,
-        caller: &Caller,
-        state: &ClusterState,
-        id: &AppId,
-        edit: &ProjectEdit,
-    ) -> Result<Preview, ServiceError> {
-        caller.note_unchanged();
-        self.preview_edits(caller, state, edits(state, caller, id, edit)?)
-    }
-}
-
 pub(super) fn edits(
     state: &ClusterState,
-    caller: &Caller,
+    access: &Access,
     id: &AppId,
     edit: &ProjectEdit,
-) -> Result<Edits, ServiceError> {
+) -> Result<Edits, RequestError> {
     let is_app = matches!(edit, ProjectEdit::RollbackApp(_));
-    caller
-        .authorize(Permission::Deploy, if is_app { Object::App(id) } else { Object::Group(id.as_str()) })?;
+    authorize(access, Permission::Deploy, if is_app { Object::App(id) } else { Object::Group(id.as_str()) })?;
     if !is_app && state.apps_in_group(id.as_str()).next().is_none() {
-        return Err(ServiceError::NotFound(format!("Project '{id}' does not exist")));
+        return Err(RequestError::NotFound(format!("Project '{id}' does not exist")));
     }
     match edit {
         ProjectEdit::Stop => Ok(stop(state, id)),
         ProjectEdit::Start => start(state, id),
         ProjectEdit::Rollback(request) => roll_back(state, id, request),
-        ProjectEdit::RollbackApp(version) => roll_back_app(state, caller, id, *version),
-        ProjectEdit::Delete => delete(state, caller, id),
+        ProjectEdit::RollbackApp(version) => roll_back_app(state, access, id, *version),
+        ProjectEdit::Delete => delete(state, access, id),
     }
 }
 
@@ -98,7 +63,7 @@ fn stop(state: &ClusterState, project: &AppId) -> Edits {
 
 /// # Errors
 /// If every app that would start lacks its migration.
-fn start(state: &ClusterState, project: &AppId) -> Result<Edits, ServiceError> {
+fn start(state: &ClusterState, project: &AppId) -> Result<Edits, RequestError> {
     let (mut edits, mut refusal) = (Edits::default(), None);
     let members = state.apps_in_group(project.as_str()).filter_map(|app| state.current(app));
     for member in members.filter(|member| is_stopped(&member.spec)) {
@@ -112,7 +77,7 @@ fn start(state: &ClusterState, project: &AppId) -> Result<Edits, ServiceError> {
             let note = format!(
                 "{app} stays stopped, since its migration {name} has not succeeded; deploy both again"
             );
-            refusal.get_or_insert_with(|| ServiceError::Invalid(note.clone()));
+            refusal.get_or_insert_with(|| RequestError::Invalid(note.clone()));
             edits.notes.push((app.clone(), note));
         } else if let Some(earlier) = spec_before_stop(state, app) {
             edits
@@ -149,9 +114,9 @@ fn roll_back(
     state: &ClusterState,
     project: &AppId,
     request: &RollbackRequest,
-) -> Result<Edits, ServiceError> {
+) -> Result<Edits, RequestError> {
     let rollback =
-        plan_rollback(state, project, request).map_err(|error| ServiceError::Invalid(error.to_string()))?;
+        plan_rollback(state, project, request).map_err(|error| RequestError::Invalid(error.to_string()))?;
     let about = Release {
         commit: rollback.target.commit.clone(),
         message: request.message.clone(),
@@ -168,11 +133,11 @@ fn roll_back(
 
 fn roll_back_app(
     state: &ClusterState,
-    caller: &Caller,
+    access: &Access,
     app: &AppId,
     version: SpecVersion,
-) -> Result<Edits, ServiceError> {
-    let missing = || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
+) -> Result<Edits, RequestError> {
+    let missing = || RequestError::NotFound(format!("App '{app}' does not exist in version {version}"));
     let mut spec = state.versions.get(&(app.clone(), version)).ok_or_else(missing)?.spec.clone();
     spec.reset_keys();
     let edit = Edit::Redefine { spec: Box::new(spec), images_of: Some(version) };
@@ -181,8 +146,7 @@ fn roll_back_app(
     let waiting = state.app_deployments(app).flat_map(|row| migrations_and_dependents(state, row));
     // Once a migration is back at a version that has finished, nothing says that these still need it.
     let waiting: BTreeSet<&AppId> = waiting.chain(cancelled_upgrades::waiting_for(state, app)).collect();
-    let may_change =
-        |other: &&AppId| *other != app && authorization::app(&caller.access, state, other).is_ok();
+    let may_change = |other: &&AppId| *other != app && authorization::app(access, state, other).is_ok();
     for other in waiting.into_iter().filter(may_change) {
         if let Some((edit, effect)) = hold_back(state, other) {
             edits.push((other.clone(), edit));
@@ -213,7 +177,7 @@ fn hold_back(state: &ClusterState, app: &AppId) -> Option<(Edit, String)> {
     is_new.then(|| (scale(spec, 0, false), format!("is not started, {why}; deploy both again")))
 }
 
-fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edits, ServiceError> {
+fn delete(state: &ClusterState, access: &Access, project: &AppId) -> Result<Edits, RequestError> {
     let mut edits = Edits::of_group(state, &GroupEdit::Remove { group: project.to_string() })?;
     let users = secret_users(state);
     let is_deleted = |user: &SecretUser<'_>| matches!(user, SecretUser::App(app) if is_in_group(app.as_str(), project.as_str()));
@@ -227,9 +191,7 @@ fn delete(state: &ClusterState, caller: &Caller, project: &AppId) -> Result<Edit
             ));
         }
     }
-    for job in
-        jobs_of(state, project).into_iter().filter(|job| caller.access.can_see(Object::Job(job.as_str())))
-    {
+    for job in jobs_of(state, project).into_iter().filter(|job| access.can_see(Object::Job(job.as_str()))) {
         edits
             .notes
             .push((project.clone(), format!("job {job} stays; 'platformd job delete {job}' deletes it")));

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::authorization;
-use super::project_info::is_stopped;
-use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::domain::{Access, Action, ActionKind, AppId, AppVersion, Plan, Sorting as _, Step};
-use platformd_core::planner::{Edit, replaces_instances};
-use platformd_core::state::{AppChange, ClusterState};
+use crate::api_types::app_data::AppDataInfo;
+use crate::domain::{Access, Action, ActionKind, AppId, AppVersion, Plan, Sorting as _, Step};
+use crate::planner::{Edit, replaces_instances};
+use crate::responses::projects::is_stopped;
+use crate::state::{AppChange, ClusterState};
 
 fn leaves_no_instances(change: &AppChange) -> bool {
     change.content.as_deref().is_none_or(|it| is_stopped(&it.spec))

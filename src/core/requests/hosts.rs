@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use super::ServiceError;
-use platformd_core::domain::{Access, AppId, Object, PortHost};
-use platformd_core::state::{AppChange, ClusterState};
+use super::RequestError;
+use crate::domain::{Access, AppId, Object, PortHost};
+use crate::state::{AppChange, ClusterState};
 
 pub(super) fn check(
     access: &Access,
     state: &ClusterState,
     changes: &[AppChange],
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     let name = |app: &AppId| match access.can_see(Object::App(app)) {
         true => format!("app '{app}'"),
         false => "an app of another scope".to_owned(),
     };
     if let Some(conflict) = state.host_conflict(changes) {
         let (route, app, other) = (conflict.route, conflict.app, name(&conflict.used_by));
-        return Err(ServiceError::HostInUse(format!(
+        return Err(RequestError::HostInUse(format!(
             "Host '{route}' of app '{app}' is used by {other}. Remove it there, or choose another host or path."
         )));
     }
     match former_user(state, changes) {
-        Some((host, other)) => Err(ServiceError::HostInUse(format!(
+        Some((host, other)) => Err(RequestError::HostInUse(format!(
             "Host '{}' returns to {} if its deployment is rolled back. Try again when that deployment has ended.",
             host.route,
             name(other)

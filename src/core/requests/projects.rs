@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Definitions, ServiceError};
-use platformd_core::domain::{
+use super::RequestError;
+use crate::domain::{
     Access, AppId, AppVersion, DeploymentId, Object, RunSpec, VOLUME_PATHS_MAX, Violation, VolumeStatus,
 };
-use platformd_core::state::{AppChange, ClusterState, Command};
+use crate::planner::Definitions;
+use crate::state::{AppChange, ClusterState, Command};
 
 /// Maximum number of directories that one request records. It includes those that no app mounts any more.
 const RECORDED_DIRECTORIES_MAX: usize = 256;
@@ -18,7 +19,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub(super) fn check_volumes(
     state: &ClusterState,
     changes: &[AppChange],
-) -> Result<Vec<(AppId, String)>, ServiceError> {
+) -> Result<Vec<(AppId, String)>, RequestError> {
     let changed = changes.iter().filter_map(|change| change.content.as_deref());
     let mut projects: BTreeMap<AppId, (&AppId, BTreeSet<&str>)> = BTreeMap::new();
     for version in changed.filter(|it| it.spec.needs_project_volume()) {
@@ -37,7 +38,7 @@ pub(super) fn check_volumes(
             let message = format!(
                 "project {project} would have {count} directories in its volume; use at most {VOLUME_PATHS_MAX}"
             );
-            return Err(ServiceError::Violations(vec![Violation::new("/", message)]));
+            return Err(RequestError::Violations(vec![Violation::new("/", message)]));
         }
         let Some(row) = state.project_volumes.get(project) else { continue };
         let name = row.volume.short();
@@ -53,7 +54,9 @@ pub(super) fn check_volumes(
     Ok(warnings)
 }
 
-pub(super) fn check_directories(definitions: &Definitions) -> Result<(), ServiceError> {
+/// # Errors
+/// If there are too many directories, or a name is too long.
+pub fn check_directories(definitions: &Definitions) -> Result<(), RequestError> {
     let count: usize = definitions.directories.values().map(|it| it.len().max(1)).sum();
     let entries = definitions.directories.values().flatten();
     let mut names = entries.flat_map(|(directory, name)| name.iter().chain([directory]));
@@ -61,7 +64,7 @@ pub(super) fn check_directories(definitions: &Definitions) -> Result<(), Service
         let message = format!(
             "use at most {RECORDED_DIRECTORIES_MAX} volumes, with names of at most {NAME_BYTES_MAX} bytes"
         );
-        return Err(ServiceError::Violations(vec![Violation::new("/directories", message)]));
+        return Err(RequestError::Violations(vec![Violation::new("/directories", message)]));
     }
     Ok(())
 }
@@ -83,7 +86,7 @@ pub(super) fn check_ports(
     access: &Access,
     state: &ClusterState,
     changes: &[AppChange],
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();
     let mut users: BTreeMap<u16, Vec<&AppVersion>> = BTreeMap::new();
     for version in changes.iter().filter_map(|change| change.content.as_deref()) {
@@ -108,7 +111,7 @@ pub(super) fn check_ports(
             };
             let message =
                 format!("port {port} of {} is already published by {other}; choose another port", new.app);
-            return Err(ServiceError::Violations(vec![Violation::new("/", message)]));
+            return Err(RequestError::Violations(vec![Violation::new("/", message)]));
         }
     }
     Ok(())
@@ -119,7 +122,7 @@ pub(super) fn check_ports(
 pub(super) fn check_omitted_writers(
     state: &ClusterState,
     definitions: &Definitions,
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     let is_defined = |app: &AppId| definitions.apps.iter().any(|(other, _)| other == app);
     let is_kept = |app: &AppId| !is_defined(app) && (!definitions.prune || definitions.keep.contains(app));
     for (app, edit) in &definitions.apps {
@@ -146,7 +149,7 @@ pub(super) fn check_omitted_writers(
                 other.app
             );
             let path = definitions.paths.get(app).map_or("/", String::as_str);
-            return Err(ServiceError::Violations(vec![Violation::new(path, message)]));
+            return Err(RequestError::Violations(vec![Violation::new(path, message)]));
         }
     }
     Ok(())

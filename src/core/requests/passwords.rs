@@ -1,9 +1,8 @@
 //! Keeps mistakes with the secrets of `PLATFORMD_{n}_BASIC_AUTH` from closing a site.
 
-use super::ServiceError;
-use crate::keyring::Keyring;
-use platformd_core::domain::{AppId, RunSpec, Violation, parse_password_file};
-use platformd_core::state::{AppChange, ClusterState};
+use super::{RequestContext, RequestError};
+use crate::domain::{AppId, RunSpec, Violation, parse_password_file};
+use crate::state::{AppChange, ClusterState};
 
 pub(super) fn has_passwords_in(spec: &RunSpec, name: &str) -> bool {
     spec.password_secrets().any(|(_, secret)| secret == name)
@@ -31,18 +30,16 @@ pub(super) fn missing_secret<'a>(
 /// Refuses a change that begins to use a secret without usable passwords. `state` has the secrets of the same request.
 pub(super) fn check_new_uses(
     state: &ClusterState,
-    keyring: &Keyring,
+    context: &RequestContext,
     changes: &[AppChange],
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     for version in changes.iter().filter_map(|change| change.content.as_deref()) {
         let is_used =
             |name: &str| state.current(&version.app).is_some_and(|it| has_passwords_in(&it.spec, name));
         for (_, name) in version.spec.password_secrets().filter(|(_, name)| !is_used(name)) {
-            let sealed = state.secrets.get(&name).and_then(|row| state.secret_value(&name, row.revision));
-            let value = sealed.and_then(|sealed| keyring.open_secret(state, &name, sealed).ok());
-            if let Some(error) = value.and_then(|value| parse_password_file(value.expose()).err()) {
+            if let Some(error) = (context.password_error)(state, &name) {
                 let app = &version.app;
-                return Err(ServiceError::Invalid(format!(
+                return Err(RequestError::Invalid(format!(
                     "Secret '{name}' cannot protect {app}, because {error}."
                 )));
             }
@@ -52,11 +49,14 @@ pub(super) fn check_new_uses(
 }
 
 /// Refuses a value without usable passwords for a secret that protects a port.
-pub(super) fn check_value(state: &ClusterState, name: &str, value: &[u8]) -> Result<(), ServiceError> {
+///
+/// # Errors
+/// `Invalid`, without the value.
+pub fn check_password_value(state: &ClusterState, name: &str, value: &[u8]) -> Result<(), RequestError> {
     let Err(error) = parse_password_file(value) else { return Ok(()) };
     let mut apps = state.apps.iter().filter_map(|(app, _)| state.current(app));
     if apps.any(|it| has_passwords_in(&it.spec, name)) {
-        return Err(ServiceError::Invalid(format!(
+        return Err(RequestError::Invalid(format!(
             "Secret '{name}' has the passwords of an app, but {error}."
         )));
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use platformd_core::api_types::projects::{ProjectApp, ProjectInfo, ReleaseInfo, ReleaseResult};
-use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::release::SECRETS_GROUP;
-use platformd_core::domain::{AppId, JobId, RunSpec};
-use platformd_core::planner::releases::{is_undone, obstacle};
-use platformd_core::state::{ClusterState, Release, ReleaseOutcome};
+use crate::api_types::projects::{ProjectApp, ProjectInfo, ReleaseInfo, ReleaseResult};
+use crate::domain::group::is_in_group;
+use crate::domain::release::SECRETS_GROUP;
+use crate::domain::{AppId, JobId, RunSpec};
+use crate::planner::releases::{is_undone, obstacle};
+use crate::state::{ClusterState, Release, ReleaseOutcome};
 
 /// `None` if the group has no apps.
 pub fn project_info(state: &ClusterState, project: &AppId) -> Option<ProjectInfo> {
@@ -73,12 +73,12 @@ pub fn release_info(state: &ClusterState, project: &AppId, release: &Release) ->
     }
 }
 
-pub(super) fn is_stopped(spec: &RunSpec) -> bool {
+pub(crate) fn is_stopped(spec: &RunSpec) -> bool {
     spec.instances == 0 && !spec.is_on_every_agent()
 }
 
 /// For a stopped app, its latest definition that had instances.
-pub(super) fn spec_before_stop<'a>(state: &'a ClusterState, app: &'a AppId) -> Option<&'a RunSpec> {
+pub(crate) fn spec_before_stop<'a>(state: &'a ClusterState, app: &'a AppId) -> Option<&'a RunSpec> {
     if !is_stopped(&state.current(app)?.spec) {
         return None;
     }
@@ -86,7 +86,7 @@ pub(super) fn spec_before_stop<'a>(state: &'a ClusterState, app: &'a AppId) -> O
 }
 
 /// Reads every job.
-pub(super) fn jobs_of<'a>(state: &'a ClusterState, project: &AppId) -> Vec<&'a JobId> {
+pub(crate) fn jobs_of<'a>(state: &'a ClusterState, project: &AppId) -> Vec<&'a JobId> {
     let prefix = format!("{}.", project.as_str().trim_start_matches('/').replace('/', "."));
     let own = state.jobs.values().filter(|job| {
         let like = job.definition.spec.like.as_ref();
@@ -97,7 +97,7 @@ pub(super) fn jobs_of<'a>(state: &'a ClusterState, project: &AppId) -> Vec<&'a J
 }
 
 /// The secrets that `deploy` has made for the group, and for the projects in it.
-pub(super) fn made_secrets(state: &ClusterState, group: &AppId) -> Vec<String> {
+pub(crate) fn made_secrets(state: &ClusterState, group: &AppId) -> Vec<String> {
     let projects: BTreeSet<&str> = state.apps_in_group(group.as_str()).map(AppId::parent).collect();
     let mut names = Vec::new();
     for folder in projects.into_iter().map(|project| format!("{project}/{SECRETS_GROUP}/")) {

@@ -1,12 +1,14 @@
 //! Assigns service ports where a definition has port 0, and warns about those that machines cannot open.
 
-use super::status::summarize_hostnames;
-use super::{SERVICE_PORTS, ServiceError};
-use platformd_core::domain::machine_ports::SharedPort;
-use platformd_core::domain::{AppId, PortOrigin, PortRanges, RunSpec};
-use platformd_core::state::ClusterState;
+use std::cell::OnceCell;
 
-/// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.
+use super::RequestError;
+use crate::domain::machine_ports::SharedPort;
+use crate::domain::{AppId, PortOrigin, PortRanges, RunSpec, SERVICE_PORTS};
+use crate::responses::agents::summarize_hostnames;
+use crate::state::ClusterState;
+
+/// Service ports that no app has, neither now nor after the change.
 #[derive(Default)]
 pub(super) struct FreePorts {
     /// First and last port.
@@ -14,8 +16,7 @@ pub(super) struct FreePorts {
     /// Ports that apps in the same request name.
     requested: PortRanges,
     /// Computed when the first port is needed.
-    free: Option<PortRanges>,
-    last_taken: u16,
+    free: OnceCell<PortRanges>,
 }
 
 impl FreePorts {
@@ -23,17 +24,16 @@ impl FreePorts {
         Self { range, requested: PortRanges::of(requested), ..Self::default() }
     }
 
-    fn take(&mut self, state: &ClusterState) -> Option<u16> {
-        let next = self.last_taken.checked_add(1)?;
+    fn first_after(&self, state: &ClusterState, taken: u16) -> Option<u16> {
+        let next = taken.checked_add(1)?;
         let unused = || {
             PortRanges::new([self.range])
                 .minus(state.used_service_ports())
                 .minus(&PortRanges::of(state.reserved_ports()))
         };
-        let free = self.free.get_or_insert_with(|| unused().minus(&self.requested));
+        let free = self.free.get_or_init(|| unused().minus(&self.requested));
         let range = free.ranges().iter().find(|(_, last)| *last >= next)?;
-        self.last_taken = range.0.max(next);
-        Some(self.last_taken)
+        Some(range.0.max(next))
     }
 }
 
@@ -49,16 +49,19 @@ pub(super) fn keep(state: &ClusterState, app: &AppId, spec: &mut RunSpec, range:
     unset.zip(reusable).for_each(|(unset, port)| *unset = port);
 }
 
-/// Replaces ports that are 0 with free ones, and returns these.
+/// Replaces ports that are 0 with the lowest free ones above `last_taken`, and returns these.
 pub(super) fn assign(
     state: &ClusterState,
     spec: &mut RunSpec,
-    free: &mut FreePorts,
-) -> Result<Vec<u16>, ServiceError> {
+    free: &FreePorts,
+    last_taken: u16,
+) -> Result<Vec<u16>, RequestError> {
     let (from, to) = free.range;
     let mut new = Vec::new();
     for unset in spec.service_ports_mut().into_iter().filter(|port| **port == 0) {
-        let port = free.take(state).ok_or(ServiceError::PortsExhausted { from, to })?;
+        let port = free
+            .first_after(state, new.last().copied().unwrap_or(last_taken))
+            .ok_or(RequestError::PortsExhausted { from, to })?;
         new.push(port);
         *unset = port;
     }

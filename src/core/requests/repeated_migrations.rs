@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization;
-use super::edits::version_after;
-use super::project_info::is_stopped;
-use platformd_core::domain::{Access, AppId, AppVersion, Completion, RunSpec, SpecVersion};
-use platformd_core::planner::{
-    Edit, SpecSource, TargetApp, change_app, migrations_to_retry, replaces_instances,
-};
-use platformd_core::state::{AppChange, ClusterState, replacing_directories};
+use super::edits::{Draft, version_after};
+use crate::domain::{Access, AppId, AppVersion, Completion, RunSpec, SpecVersion};
+use crate::planner::{Edit, SpecSource, change_app, migrations_to_retry, replaces_instances};
+use crate::responses::projects::is_stopped;
+use crate::state::{AppChange, ClusterState, replacing_directories};
 
 /// Warnings about the unchanged migrations of services that get other directories or volumes.
 #[derive(Default)]
@@ -26,11 +24,11 @@ pub(super) struct MoveNotes {
 pub(super) fn repeat_steps(
     access: &Access,
     state: &ClusterState,
-    (edits, released): (&[(AppId, Edit)], &[AppId]),
+    edits: &[(AppId, Edit)],
+    released: &[AppId],
     version: SpecVersion,
-    targets: &mut Vec<(AppId, TargetApp)>,
-    changes: &mut Vec<AppChange>,
-) -> MoveNotes {
+    Draft { mut targets, mut changes }: Draft,
+) -> (Draft, MoveNotes) {
     let released: BTreeSet<&AppId> = released.iter().collect();
     let specs = targets.iter().filter(|(app, _)| released.contains(app));
     let specs = specs
@@ -50,9 +48,9 @@ pub(super) fn repeat_steps(
         (must_run && state.app_instances(app).any(|row| row.is_finished)).then_some(current)
     });
     let steps: Vec<&AppVersion> = steps.collect();
-    let moved = on_new_directories(state, edits, changes);
-    let restarted = to_start_over(state, edits, changes, &steps, &moved);
-    let awaited = super::running_migrations::to_await(state, edits, changes);
+    let moved = on_new_directories(state, edits, &changes);
+    let restarted = to_start_over(state, edits, &changes, &steps, &moved);
+    let awaited = super::running_migrations::to_await(state, edits, &changes);
     let steps = steps.into_iter().chain(migrations_to_retry(state, edits)).chain(revived).chain(awaited);
     let steps = steps.chain(restarted.iter().filter_map(|app| state.current(app)));
     let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
@@ -80,7 +78,7 @@ pub(super) fn repeat_steps(
     let mut notes = MoveNotes::default();
     for (migration, service) in moved.into_iter().filter(|(one, other)| is_visible(one) && is_visible(other))
     {
-        let Some((old, new)) = state.current(migration).zip(version_after(state, changes, migration)) else {
+        let Some((old, new)) = state.current(migration).zip(version_after(state, &changes, migration)) else {
             continue;
         };
         if new.last_config_change == old.last_config_change || is_stopped(&new.spec) {
@@ -95,8 +93,8 @@ pub(super) fn repeat_steps(
             notes.repeated.push((migration.clone(), text));
         }
     }
-    for (migration, owner) in state.migrations_on_new_volumes(changes) {
-        let is_run = version_after(state, changes, migration).is_some_and(|it| !is_stopped(&it.spec));
+    for (migration, owner) in state.migrations_on_new_volumes(&changes) {
+        let is_run = version_after(state, &changes, migration).is_some_and(|it| !is_stopped(&it.spec));
         if is_run && is_visible(migration) {
             let text = format!("{migration} runs again, since the earlier volume of {owner} is gone");
             notes.emptied.push((migration.clone(), text));
@@ -116,7 +114,7 @@ pub(super) fn repeat_steps(
             notes.emptied.push((app.clone(), text));
         }
     }
-    notes
+    (Draft { targets, changes }, notes)
 }
 
 /// The migrations whose earlier or present run does not count, since the request changes the data that it has started from.

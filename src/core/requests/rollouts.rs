@@ -1,7 +1,7 @@
 //! Warns about upgrades that cannot be judged.
 
-use platformd_core::domain::RunSpec;
-use platformd_core::state::ClusterState;
+use crate::domain::RunSpec;
+use crate::state::ClusterState;
 
 /// A warning if an upgrade to `spec` is judged by its requests, but proxies cannot see those of some ports.
 pub(super) fn unjudged_ports(state: &ClusterState, spec: &RunSpec) -> Option<String> {

@@ -1,11 +1,11 @@
 //! Checks requests for an earlier version: none takes a migration for done that has not succeeded, or meets newer data unannounced.
 
 use super::groups::Edits;
-use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
-use platformd_core::planner::releases::{running_version, undo_waiting_upgrade};
-use platformd_core::planner::{Edit, replaces_instances};
-use platformd_core::state::{AppChange, ClusterState};
+use super::{RequestError, authorization};
+use crate::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
+use crate::planner::releases::{running_version, undo_waiting_upgrade};
+use crate::planner::{Edit, replaces_instances};
+use crate::state::{AppChange, ClusterState};
 
 /// # Errors
 /// If an app would get a version that lacks its migration, or if that migration would count as finished.
@@ -14,7 +14,7 @@ pub(super) fn check_migrations(
     state: &ClusterState,
     edits: &Edits,
     changes: &[AppChange],
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     let is_rollback = edits.make_rollback();
     for (app, edit) in &edits.apps {
         let Some(version) = edit.restored_version() else { continue };
@@ -39,7 +39,7 @@ pub(super) fn check_migrations(
         } else {
             continue;
         };
-        return Err(ServiceError::Invalid(format!(
+        return Err(RequestError::Invalid(format!(
             "version {version} of {app} {fault}; deploy the files of that version again, or choose another one"
         )));
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use super::Request;
 use super::groups::Edits;
-use super::{Caller, Definitions};
-use platformd_core::domain::group::enclosing_groups;
-use platformd_core::domain::{AppId, Object, Permission};
-use platformd_core::planner::releases::new_releases;
-use platformd_core::state::{ClusterState, DeploymentExtra, Release, StartDeployment};
+use crate::domain::group::enclosing_groups;
+use crate::domain::{AppId, Object, Permission, authorize};
+use crate::planner::Definitions;
+use crate::planner::releases::new_releases;
+use crate::state::{ClusterState, DeploymentExtra, Release, StartDeployment};
 
 /// One request makes releases of at most so many groups.
 const PROJECTS_MAX: usize = 256;
@@ -32,7 +33,7 @@ impl ReleaseRequest {
 /// An app belongs to the outermost group that the request names, or else to its own.
 pub(super) fn plan(
     state: &ClusterState,
-    caller: &Caller,
+    Request { access, origin, .. }: &Request,
     edits: &Edits,
     start: &StartDeployment,
 ) -> Vec<DeploymentExtra> {
@@ -41,13 +42,13 @@ pub(super) fn plan(
     let named: BTreeSet<&AppId> = edits.apps.iter().map(|(app, _)| app).collect();
     // A request may also name the groups above its scope.
     let is_project = |group: &&str| {
-        request.groups.contains(*group) && caller.authorize(Permission::Deploy, Object::Group(group)).is_ok()
+        request.groups.contains(*group) && authorize(access, Permission::Deploy, Object::Group(group)).is_ok()
     };
     let projects: BTreeSet<&str> = named
         .iter()
         .map(|app| enclosing_groups(app.as_str()).find(is_project).unwrap_or(app.parent()))
         .collect();
-    let about = Release { author: caller.user.clone(), ..request.about.clone() };
+    let about = Release { author: origin.user.clone(), ..request.about.clone() };
     for project in projects.into_iter().filter_map(|group| AppId::parse(group).ok()).take(PROJECTS_MAX) {
         for release in new_releases(state, &project, start, &named, &about) {
             extras.push(DeploymentExtra::Release { project: project.clone(), release: Box::new(release) });

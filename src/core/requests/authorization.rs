@@ -6,17 +6,17 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use super::ServiceError;
+use super::RequestError;
 use super::groups::Edits;
-use platformd_core::domain::Permission::{Deploy, View};
-use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::proxy_tags::TagClaim;
-use platformd_core::domain::violation::truncated;
-use platformd_core::domain::{
+use crate::domain::Permission::{Deploy, View};
+use crate::domain::group::is_in_group;
+use crate::domain::proxy_tags::TagClaim;
+use crate::domain::violation::truncated;
+use crate::domain::{
     ANY_ROLE, Access, AccessRole, AppId, Denial, GroupSettings, HostRoute, JobDefinition, JobId, Object,
     RunSpec, Scope, TaskId, Violation, authorize, confinement, dns_label, group_role, proxy_tags,
 };
-use platformd_core::state::{ClusterState, DeploymentRow, KvOperation, Session};
+use crate::state::{ClusterState, DeploymentRow, KvOperation, Session};
 
 /// The service under which clients find the masters.
 const MASTERS_SERVICE: &str = "consul";
@@ -46,11 +46,11 @@ fn submitted(object: Object<'_>, violations: Vec<Violation>) -> Result<(), Denia
 }
 
 /// Allows creating, changing or removing an app or a pod, whatever its new definition is.
-pub(super) fn app(access: &Access, state: &ClusterState, app: &AppId) -> Result<(), Denial> {
+pub fn app(access: &Access, state: &ClusterState, app: &AppId) -> Result<(), Denial> {
     existing(access, Object::App(app), state.current(app).map(|current| &current.spec))
 }
 
-pub(super) fn job(access: &Access, state: &ClusterState, job: &JobId) -> Result<(), Denial> {
+pub fn job(access: &Access, state: &ClusterState, job: &JobId) -> Result<(), Denial> {
     let spec = state.jobs.get(job).map(|row| checked_job_spec(access, state, &row.definition.spec));
     existing(access, Object::Job(job.as_str()), spec.as_deref())
 }
@@ -64,7 +64,7 @@ fn checked_job_spec<'a>(access: &Access, state: &ClusterState, spec: &'a RunSpec
     Cow::Owned(app.map_or_else(|| spec.with_plain_app(), |app| spec.with_app(&app.spec)))
 }
 
-pub(super) fn run(access: &Access, state: &ClusterState, job: &JobId, run: &AppId) -> Result<(), Denial> {
+pub fn run(access: &Access, state: &ClusterState, job: &JobId, run: &AppId) -> Result<(), Denial> {
     let version = state.runs.get(run).and_then(|row| state.versions.get(&(run.clone(), row.version)));
     existing(access, Object::Job(job.as_str()), version.map(|version| &version.spec))
 }
@@ -109,7 +109,7 @@ pub fn authorize_task(access: &Access, state: &ClusterState, task: &TaskId) -> R
 }
 
 /// Allows pausing, promoting or cancelling a deployment, if the caller may change all of its apps.
-pub(super) fn deployment(access: &Access, state: &ClusterState, row: &DeploymentRow) -> Result<(), Denial> {
+pub fn deployment(access: &Access, state: &ClusterState, row: &DeploymentRow) -> Result<(), Denial> {
     if is_admin(access) {
         return Ok(());
     }
@@ -125,7 +125,7 @@ pub(super) fn deployment(access: &Access, state: &ClusterState, row: &Deployment
 }
 
 /// Allows naming a group in a request that does not change its members. Groups above the scope may be named, too.
-pub(super) fn enclosing_group(access: &Access, group: &str) -> Result<(), Denial> {
+pub fn enclosing_group(access: &Access, group: &str) -> Result<(), Denial> {
     match &access.scope {
         Some(scope) if is_in_group(scope.as_str(), group) => Ok(()),
         _ => authorize(access, Deploy, Object::Group(group)),
@@ -175,7 +175,7 @@ fn new_quota_evasions(
 }
 
 /// Allows a new definition of a job.
-pub(super) fn job_definition(
+pub fn job_definition(
     access: &Access,
     state: &ClusterState,
     job: &JobId,
@@ -200,7 +200,7 @@ pub fn can_use_session(access: &Access, session: &Session) -> bool {
 }
 
 /// Allows an unknown session, too, for which the request has its own error.
-pub(super) fn session(access: &Access, state: &ClusterState, id: &str) -> Result<(), Denial> {
+pub fn session(access: &Access, state: &ClusterState, id: &str) -> Result<(), Denial> {
     let is_foreign = state.kv.sessions.get(id).is_some_and(|session| !can_use_session(access, session));
     match access.scope.as_ref().filter(|_| is_foreign) {
         Some(scope) => Err(Denial::outside(scope, format!("session '{id}'"))),
@@ -208,7 +208,7 @@ pub(super) fn session(access: &Access, state: &ClusterState, id: &str) -> Result
     }
 }
 
-pub(super) fn keys(access: &Access, state: &ClusterState, operations: &[KvOperation]) -> Result<(), Denial> {
+pub fn keys(access: &Access, state: &ClusterState, operations: &[KvOperation]) -> Result<(), Denial> {
     for operation in operations {
         use KvOperation::{CheckIndex, CheckMissing, CheckSession, Get, GetPrefix};
         let is_read =
@@ -276,7 +276,7 @@ impl<'a> DefinitionCheck<'a> {
         Self { access, state, service_ports, foreign_names: OnceCell::new() }
     }
 
-    pub(super) fn check(&self, app: &AppId, spec: &RunSpec) -> Result<(), ServiceError> {
+    pub(super) fn check(&self, app: &AppId, spec: &RunSpec) -> Result<(), RequestError> {
         if is_admin(self.access) {
             return Ok(());
         }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::edits::Draft;
 use super::project_edits::project_to_start;
-use super::{ServiceError, authorization};
-use platformd_core::domain::{Access, AppId, AppVersion, Plan, SpecVersion};
-use platformd_core::planner::{Edit, TargetApp, renew_app};
-use platformd_core::state::{AppChange, ClusterState, DeploymentRow, Release};
+use super::{RequestError, authorization};
+use crate::domain::{Access, AppId, AppVersion, Plan, SpecVersion};
+use crate::planner::{Edit, TargetApp, renew_app};
+use crate::state::{AppChange, ClusterState, DeploymentRow, Release};
 
 /// Records a change for each such app, so that it is rolled back if it fails, and becomes the last good version if not.
 /// Lets it wait for its migrations.
@@ -18,9 +19,8 @@ pub(super) fn resume(
     state: &ClusterState,
     edits: &[(AppId, Edit)],
     version: SpecVersion,
-    targets: &mut Vec<(AppId, TargetApp)>,
-    changes: &mut Vec<AppChange>,
-) -> Result<(), ServiceError> {
+    Draft { mut targets, mut changes }: Draft,
+) -> Result<Draft, RequestError> {
     let deployment_of = |app: &AppId| Some(state.app_deployments(app).next()?.id.clone());
     let is_unfinished = |app: &AppId| state.has_outdated_instances(app) || state.awaits_migration(app);
     let is_resumed = |app: &&AppId| match edits.iter().find(|(id, _)| id == *app) {
@@ -52,16 +52,16 @@ pub(super) fn resume(
                 if !is_named && state.is_migration_behind(&migration.app, app) {
                     return Err(refusal(state, app, &migration.app));
                 }
-                wait_for(state, app, migration, targets)?;
+                wait_for(state, app, migration, &mut targets)?;
             } else if is_awaited {
-                return Err(ServiceError::Invalid(format!(
+                return Err(RequestError::Invalid(format!(
                     "this would start the new version of {app}, but a migration that you may not change has not succeeded; \
                      ask an admin to deploy both again"
                 )));
             }
         }
     }
-    Ok(())
+    Ok(Draft { targets, changes })
 }
 
 /// Changes for the upgrades that `plan` takes over from a release that it replaces. Without one, an app is not rolled back.
@@ -122,13 +122,13 @@ fn wait_for(
     app: &AppId,
     migration: &AppVersion,
     targets: &mut Vec<(AppId, TargetApp)>,
-) -> Result<(), ServiceError> {
+) -> Result<(), RequestError> {
     let id = &migration.app;
     if let Some((_, target)) = targets.iter_mut().find(|(other, _)| other == id) {
         if let Some((spec, is_upgraded)) = target {
             if spec.instances == 0 && state.awaited_migrations(app).any(|awaited| awaited == id) {
                 let reason = describe_refusal(state, app, id);
-                return Err(ServiceError::Invalid(format!(
+                return Err(RequestError::Invalid(format!(
                     "{reason}; to do without the migration, delete it"
                 )));
             }
@@ -144,8 +144,8 @@ fn wait_for(
     Ok(())
 }
 
-pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> ServiceError {
-    ServiceError::Invalid(describe_refusal(state, app, migration))
+pub(super) fn refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> RequestError {
+    RequestError::Invalid(describe_refusal(state, app, migration))
 }
 
 fn describe_refusal(state: &ClusterState, app: &AppId, migration: &AppId) -> String {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ServiceError;
-use platformd_core::domain::{AppId, Violation};
-use platformd_core::state::{AppChange, ClusterState};
+use super::RequestError;
+use crate::domain::{AppId, Violation};
+use crate::state::{AppChange, ClusterState};
 
-pub(super) fn check(state: &ClusterState, changes: &[AppChange]) -> Result<(), ServiceError> {
+pub(super) fn check(state: &ClusterState, changes: &[AppChange]) -> Result<(), RequestError> {
     let changed = changes.iter().filter_map(|change| change.content.as_deref());
     let changed: Vec<&AppId> =
         changed.filter(|it| it.spec.is_on_project_network()).map(|it| &it.app).collect();
@@ -21,7 +21,7 @@ pub(super) fn check(state: &ClusterState, changes: &[AppChange]) -> Result<(), S
                  and keep the name as an alias",
                 app.project_address()
             );
-            return Err(ServiceError::Violations(vec![Violation::new("/id", message)]));
+            return Err(RequestError::Violations(vec![Violation::new("/id", message)]));
         }
     }
     Ok(())

@@ -1,0 +1,112 @@
+//! Plans edits of apps as a deployment, in steps that each return a value.
+//!
+//! The order of the steps decides which of several errors a client gets, and the order of its warnings.
+
+mod order;
+mod resolve;
+mod validate;
+mod warn;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::groups::Edits;
+use super::{RequestError, authorization, cancelled_upgrades};
+use crate::domain::{Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion};
+use crate::planner::{Edit, TargetApp};
+use crate::state::{AppChange, ClusterState};
+
+/// Sentences for the client, each with the app or project that it is about.
+type Warnings = Vec<(AppId, String)>;
+
+/// Instances that a scale-down removes first, by app.
+pub type InstancesToKill = BTreeMap<AppId, Vec<InstanceId>>;
+
+/// Content of the `StartDeployment` command for a set of edits.
+pub(super) struct Planned {
+    pub(super) plan: Plan,
+    pub(super) changes: Vec<AppChange>,
+    pub(super) assigned_ports: Vec<u16>,
+    pub(super) created: bool,
+    /// See [`super::StartedDeployment::app`].
+    pub(super) requested: Option<AppVersion>,
+    pub(super) warnings: Warnings,
+    /// Those of `warnings` that a user confirms beforehand.
+    pub(super) dangers: Vec<String>,
+    /// Apps that the last steps delete. They are not in `changes`.
+    pub(super) removed_last: BTreeSet<AppId>,
+}
+
+/// The apps of a deployment that has no steps yet.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// Includes the apps that it only waits for, or leaves as they are.
+    pub(super) targets: Vec<(AppId, TargetApp)>,
+    pub(super) changes: Vec<AppChange>,
+}
+
+pub(super) fn plan(
+    access: &Access,
+    state: &ClusterState,
+    edits: &Edits,
+    instances_to_kill: &InstancesToKill,
+    version: SpecVersion,
+    service_ports: (u16, u16),
+) -> Result<Planned, RequestError> {
+    authorization::edits(access, state, edits)?;
+    validate::new_patterns(state, edits)?;
+    let resolved = resolve::apps(access, state, edits, version, service_ports)?;
+    let (draft, moves) =
+        order::with_migrations(access, state, edits, &resolved.released, version, resolved.draft)?;
+    let findings = validate::draft(access, state, edits, &draft)?;
+    let about_changes = warn::about_changes(access, state, edits, &draft.changes, findings);
+    let order::Ordered { plan, changes, removed_last } = order::into_steps(access, state, edits, draft)?;
+    let about_steps = warn::about_steps(access, state, edits, &changes, &plan);
+    let renewed = cancelled_upgrades::renew_taken_over(state, &edits.apps, &plan, version, &changes);
+    let dangers = moves.repeated.iter().map(|(_, text)| text.clone()).collect();
+    let warnings = [
+        edits.notes.clone(),
+        resolved.warnings,
+        moves.repeated,
+        moves.omitted,
+        moves.emptied,
+        about_changes,
+        about_steps,
+    ];
+    Ok(Planned {
+        plan: order::with_kills(plan, instances_to_kill),
+        changes: changes.into_iter().chain(renewed).collect(),
+        assigned_ports: resolved.assigned_ports,
+        created: resolved.created,
+        requested: resolved.requested,
+        warnings: warnings.into_iter().flatten().collect(),
+        dangers,
+        removed_last,
+    })
+}
+
+/// The app's version once `changes` are recorded. `None` if it then does not exist.
+pub(super) fn version_after<'a>(
+    state: &'a ClusterState,
+    changes: &'a [AppChange],
+    app: &AppId,
+) -> Option<&'a AppVersion> {
+    let change = changes.iter().find(|change| change.app == *app);
+    change.map_or(state.current(app), |change| change.content.as_deref())
+}
+
+/// The definition that the client sent, unless the edit uses a stored one.
+pub fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
+    match edit {
+        Edit::Create(spec)
+        | Edit::Put(spec)
+        | Edit::PutBack { spec, .. }
+        | Edit::Redefine { spec, .. }
+        | Edit::Update { spec, .. } => Some(spec),
+        Edit::Rollback(_)
+        | Edit::Restore { .. }
+        | Edit::Scale(_)
+        | Edit::ScaleDown(_)
+        | Edit::Restart
+        | Edit::Remove => None,
+    }
+}

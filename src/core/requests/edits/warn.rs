@@ -1,0 +1,54 @@
+//! Collects the warnings about a request that is accepted.
+
+use super::Warnings;
+use super::validate::Findings;
+use crate::domain::{Access, AppId, Plan, RunSpec, VolumeStatus};
+use crate::requests::groups::Edits;
+use crate::requests::{rollbacks, running_migrations, stopped_migrations};
+use crate::state::{AppChange, ClusterState};
+
+/// `changes` must still have the removals that a release leaves to its last steps.
+pub(super) fn about_changes(
+    access: &Access,
+    state: &ClusterState,
+    edits: &Edits,
+    changes: &[AppChange],
+    findings: Findings,
+) -> Warnings {
+    let mut warnings = findings.stopped_migrations;
+    if !edits.make_rollback() {
+        warnings.extend(stopped_migrations::stopped_dependencies(access, state, changes));
+    }
+    let aborted = running_migrations::aborted(state, &edits.apps, changes);
+    warnings.extend(aborted.into_iter().filter(|warning| !edits.notes.contains(warning)));
+    warnings.extend(rollbacks::older_migrations(state, edits, changes));
+    warnings.extend(rollbacks::older_writers(state, edits, changes));
+    warnings.extend(findings.earlier_volumes);
+    warnings
+}
+
+pub(super) fn about_steps(
+    access: &Access,
+    state: &ClusterState,
+    edits: &Edits,
+    changes: &[AppChange],
+    plan: &Plan,
+) -> Warnings {
+    let mut warnings = running_migrations::interrupted_dependencies(access, state, changes, plan);
+    warnings.extend(stopped_migrations::unrepeated(access, state, &edits.apps, changes, plan));
+    warnings
+}
+
+/// Says so if new instances of `spec` start with empty volumes, although an agent has unclaimed ones of the app. The release
+/// of a restored cluster's brake checks this itself.
+pub(super) fn unclaimed_volume(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<String> {
+    let holders = || state.app_instances(app).filter(|row| row.has_volumes).count();
+    if !spec.is_resident() || state.is_braked_after_restore() || holders() >= spec.instances as usize {
+        return None;
+    }
+    let volumes = state.persistent_volumes(Some(app));
+    let name = volumes.iter().find(|volume| volume.status == VolumeStatus::Unclaimed)?.instance.short();
+    Some(format!(
+        "new instances start with empty volumes, although {app} has an unclaimed one; see 'platformd volumes restore {name}'"
+    ))
+}

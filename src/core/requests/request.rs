@@ -1,0 +1,216 @@
+//! Turns one request into the commands that start its deployment.
+
+use std::sync::Arc;
+
+use super::edits::{InstancesToKill, plan};
+use super::groups::{Edits, GroupEdit};
+use super::project_edits::{self, ProjectEdit};
+use super::{RequestError, authorization, cancelled_upgrades, passwords, projects, releases, stored_images};
+use crate::domain::validate::SPEC_BYTES_MAX;
+use crate::domain::{Access, AppId, AppVersion, DeploymentId, SpecVersion, Timestamp};
+use crate::planner::{Definitions, Edit, next_version};
+use crate::state::{
+    ClusterState, Command, DeploymentRow, LogEntry, Origin, Refusal, RequestKey, SecretChange,
+    StartDeployment, apply, codec,
+};
+
+/// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
+const DEPLOYMENTS_MAX: usize = 100;
+
+/// Largest encoded deployment. Together with 1 MiB of other requests, it still fits into a log entry.
+const DEPLOYMENT_BYTES_MAX: usize = 30 << 20;
+
+pub enum Change {
+    Apps(Vec<(AppId, Edit)>),
+    Group(GroupEdit),
+    Definitions(Definitions),
+    Project(AppId, ProjectEdit),
+    /// From [`super::undo_deployment`].
+    Undo(Edits),
+}
+
+impl Change {
+    pub fn sets_secrets(&self, state: &ClusterState) -> bool {
+        !self.secrets(state).is_empty()
+    }
+
+    /// Includes those that another request has changed since this one was compared with the state.
+    fn secrets(&self, state: &ClusterState) -> Vec<(String, SecretChange)> {
+        let Self::Definitions(definitions) = self else { return Vec::new() };
+        let overwritten = definitions.unchanged_secrets.iter().filter(|(name, change)| {
+            let revision = state.secrets.get(name).map(|row| row.revision);
+            matches!(change, SecretChange::Set { same_as, .. } if *same_as != revision)
+        });
+        definitions.secrets.iter().chain(overwritten).cloned().collect()
+    }
+
+    fn edits(&self, access: &Access, state: &ClusterState) -> Result<Edits, RequestError> {
+        match self {
+            Self::Apps(apps) => Ok(Edits::of_apps(state, apps.clone())),
+            Self::Group(edit) => Edits::of_group(state, edit),
+            Self::Definitions(definitions) => {
+                projects::check_omitted_writers(state, definitions)?;
+                Ok(Edits::of_definitions(state, definitions))
+            }
+            Self::Project(id, edit) => project_edits::edits(state, access, id, edit),
+            Self::Undo(edits) => Ok(edits.clone()),
+        }
+    }
+}
+
+pub struct Request {
+    pub change: Change,
+    pub instances_to_kill: InstancesToKill,
+    /// Cancels running deployments of the same apps.
+    pub force: bool,
+    /// Idempotency key: a repeated request returns the first result.
+    pub key: Option<RequestKey>,
+    pub origin: Origin,
+    pub access: Access,
+}
+
+impl From<Change> for Request {
+    /// The request of an unknown admin, without force.
+    fn from(change: Change) -> Self {
+        let (instances_to_kill, origin, access) = Default::default();
+        Self { change, instances_to_kill, force: false, key: None, origin, access }
+    }
+}
+
+/// Says why the stored secret with this name has no usable passwords. Only the leader can decrypt it.
+pub type PasswordCheck = dyn Fn(&ClusterState, &str) -> Option<String> + Send;
+
+/// What planning needs besides the state.
+pub struct RequestContext {
+    pub now: Timestamp,
+    /// First and last service port that is assigned automatically.
+    pub service_ports: (u16, u16),
+    pub password_error: Box<PasswordCheck>,
+}
+
+/// A deployment that a request started.
+#[derive(Clone, Debug)]
+pub struct StartedDeployment {
+    pub deployment: DeploymentId,
+    /// New version of the changed apps.
+    pub version: SpecVersion,
+    /// Whether the request created an app.
+    pub created: bool,
+    /// Log index of the change.
+    pub index: u64,
+    /// After [`Edit::Create`]: the app as requested, without assigned service ports.
+    pub app: Option<AppVersion>,
+    /// About the definitions in the request, each with its app.
+    pub warnings: Vec<(AppId, String)>,
+}
+
+/// Plans one request and applies its commands to `state`, so that the next one is planned on the result. The first command is
+/// its `StartDeployment`.
+///
+/// # Errors
+/// If the request is invalid, is not allowed, or does not fit the state.
+pub fn plan_request(
+    state: &mut ClusterState,
+    request: &Request,
+    deployment: &DeploymentId,
+    context: &RequestContext,
+) -> Result<(Vec<Command>, StartedDeployment), RequestError> {
+    if state.deployments.len() >= DEPLOYMENTS_MAX {
+        return Err(RequestError::TooManyDeployments(DEPLOYMENTS_MAX));
+    }
+    let Request { change, instances_to_kill, access, .. } = request;
+    let version = next_version(state, context.now);
+    let edits = change.edits(access, state)?;
+    let secrets = change.secrets(state);
+    let with_secrets = state.with_secrets(&secrets);
+    let planned = plan(access, &with_secrets, &edits, instances_to_kill, version, context.service_ports)?;
+    passwords::check_new_uses(&with_secrets, context, &planned.changes)?;
+    drop(with_secrets);
+    // Not a part of `plan`, since a dry run may name images that are yet to be pushed.
+    for version in planned.changes.iter().filter_map(|change| change.content.as_ref()) {
+        stored_images::check_stored_images(
+            state,
+            state.current(&version.app).map(|it| &it.spec),
+            &version.spec,
+        )?;
+    }
+    let mut cancelled = Vec::new();
+    if request.force {
+        let affected = planned.plan.affected_apps();
+        let touched = state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
+        cancelled.extend(touched.map(Arc::clone));
+        cancelled.iter().try_for_each(|row| authorization::deployment(access, state, row))?;
+    }
+    let start = StartDeployment {
+        id: deployment.clone(),
+        version,
+        plan: planned.plan,
+        changes: planned.changes,
+        groups: edits.groups.clone(),
+        assigned_ports: planned.assigned_ports,
+        force: request.force,
+        request: request.key.clone(),
+        is_rollback: edits.make_rollback(),
+        failed: None,
+        origin: Some(Arc::new(request.origin.clone())),
+        secrets,
+    };
+    check_size(&start)?;
+    let mut extras = releases::plan(state, request, &edits, &start);
+    extras.extend(edits.extras);
+    let mut commands = vec![Command::StartDeployment(Box::new(start))];
+    if !extras.is_empty() {
+        commands.push(Command::RecordExtras { deployment: deployment.clone(), extras });
+    }
+    if let Change::Definitions(definitions) = change {
+        commands.extend(projects::record_directories(definitions, deployment));
+    }
+    let mut commands = try_apply(state, context.now, commands)?;
+    if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
+        let steps = finish_without_instances(state, &row);
+        commands.extend(try_apply(state, context.now, steps)?);
+    }
+    let (created, app, mut warnings) = (planned.created, planned.requested, planned.warnings);
+    // Who rolls back does not want the rest of the release.
+    if edits.apps.iter().all(|(_, edit)| edit.restored_version().is_none()) {
+        warnings.extend(cancelled.iter().flat_map(|row| cancelled_upgrades::left_behind(state, row)));
+    }
+    Ok((
+        commands,
+        StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
+    ))
+}
+
+fn check_size(start: &StartDeployment) -> Result<(), RequestError> {
+    // A few definitions always fit, so most requests need not be encoded for this.
+    let may_exceed = start.changes.len() * SPEC_BYTES_MAX > DEPLOYMENT_BYTES_MAX / 2;
+    if may_exceed && codec::deployment_bytes(start) > DEPLOYMENT_BYTES_MAX {
+        let max = DEPLOYMENT_BYTES_MAX >> 20;
+        let message =
+            format!("One request may change at most {max} MiB of definitions. Change fewer apps at a time.");
+        return Err(RequestError::Invalid(message));
+    }
+    Ok(())
+}
+
+fn try_apply(
+    state: &mut ClusterState,
+    now: Timestamp,
+    commands: Vec<Command>,
+) -> Result<Vec<Command>, Refusal> {
+    let entry = LogEntry { at: now, commands };
+    let applied = apply(state, state.index.saturating_add(1), &entry);
+    applied.refusal().map_or(Ok(entry.commands), |refusal| Err(refusal.clone()))
+}
+
+/// Finishes all steps of a deployment whose apps neither have nor need instances. This saves the log entry in which
+/// `controllers` would do so.
+fn finish_without_instances(state: &ClusterState, deployment: &DeploymentRow) -> Vec<Command> {
+    let needs_none = |app: &AppId| state.current(app).is_none_or(|current| current.spec.instances == 0);
+    let has_none = |app: &AppId| state.app_instances(app).next().is_none();
+    if !deployment.plan.affected_apps().iter().all(|app| needs_none(app) && has_none(app)) {
+        return Vec::new();
+    }
+    let steps = (0..).zip(&deployment.plan.steps);
+    steps.map(|(step, _)| Command::FinishStep { deployment: deployment.id.clone(), step }).collect()
+}
