@@ -91,3 +91,10 @@ pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
     let release = (!released.is_empty()).then_some(RecoveryChange::Release(released));
     release.into_iter().chain((!ended.is_empty()).then_some(RecoveryChange::ForgetLoss(ended))).collect()
 }
+
+impl ClusterState {
+    /// Whether the agent can move directories from the replaced volume into the new one.
+    pub fn can_take_over(&self, row: &Recovery) -> bool {
+        !row.was_absent && self.replaced_volume(row).is_some_and(|it| it.agent == row.agent)
+    }
+}

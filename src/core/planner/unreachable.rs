@@ -48,7 +48,9 @@ impl UnreachableInstances {
     ) {
         let Some(task) = row.task.as_ref().filter(|_| is_unreachable(row)) else { return };
         let Some(since) = task.unreachable_since else { return };
-        if state.max_attempts(row).is_some() || state.is_singleton(row) {
+        if state.max_attempts(row).is_some()
+            || state.effective_spec(row).is_some_and(|spec| spec.lifecycle.is_singleton)
+        {
             return; // It may still be running, so a replacement could do its work twice.
         }
         let strategy = state.app_version_of(row).map(|app_version| app_version.spec.unreachable_strategy());

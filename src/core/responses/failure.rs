@@ -1,7 +1,7 @@
 //! Encodes failed tasks.
 
 use crate::api_types::failure::{CheckResult, FailedTask, TaskFailure};
-use crate::domain::{AppId, Evidence, HealthResult};
+use crate::domain::{AppId, Evidence, HealthResult, RoutedPort};
 use crate::state::{self, ClusterState};
 
 impl TaskFailure {
@@ -67,4 +67,29 @@ fn check_result(result: &HealthResult, evidence: Option<&Evidence>) -> CheckResu
         last_failure_cause: result.last_failure_cause.clone(),
         last_failure_body: responses.find(|it| it.check == result.check).map(|it| it.body.clone()),
     }
+}
+
+impl ClusterState {
+    /// The service port on which a failed task tried to listen, although the proxy of its host listens there. Requires an
+    /// "in use" error, and the port number in the task's message, output, command or environment.
+    pub fn port_used_by_proxy(&self, failure: &state::FailedTask) -> Option<RoutedPort> {
+        let spec = &self.versions.get(&(failure.app.clone(), failure.version))?.spec;
+        let output = failure.evidence.as_ref().map_or("", |evidence| evidence.output.as_str());
+        let errors = [failure.message.as_str(), output];
+        let is_in_use = errors.iter().any(|text| text.to_ascii_lowercase().contains("in use"));
+        if !is_in_use || !self.has_proxies() || !spec.is_host_network() || spec.require_ports {
+            return None;
+        }
+        let command = spec.cmd.iter().chain(&spec.args).chain(spec.env.values()).map(String::as_str);
+        let texts: Vec<&str> = errors.into_iter().chain(command).collect();
+        let mut ports = spec
+            .routed_ports(self.level())
+            .into_iter()
+            .filter(|port| spec.marathon_lb_group(port.index).is_none());
+        ports.find(|port| texts.iter().any(|text| contains_number(text, port.service_port)))
+    }
+}
+
+fn contains_number(text: &str, number: u16) -> bool {
+    text.split(|c: char| !c.is_ascii_digit()).any(|digits| digits.parse() == Ok(number))
 }

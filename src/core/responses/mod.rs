@@ -5,6 +5,7 @@ pub mod agents;
 mod app_data;
 mod backup_overview;
 pub mod brake;
+mod data_work;
 pub mod explain;
 pub mod failure;
 pub mod jobs;

@@ -10,9 +10,6 @@ use crate::domain::{AgentId, AppId, Level, SpecVersion, TaskState, Timestamp};
 /// Maximum number of agents that are kept for one app.
 const AGENTS_MAX: usize = 16;
 
-/// How long after a failed start the agent is avoided.
-const AVOIDED_FOR: Duration = Duration::from_secs(30 * 60);
-
 /// A task that has run for longer has started, even if it was never ready: workers never open their port.
 const START_TIME: Duration = Duration::from_secs(60);
 
@@ -27,13 +24,6 @@ pub struct FailedStarts {
     /// Whether a task has become ready on the agent since.
     #[serde(default)]
     pub has_recovered: bool,
-}
-
-impl FailedStarts {
-    /// Whether other agents are preferred.
-    pub fn is_avoided(&self, now: Timestamp) -> bool {
-        !self.has_recovered && now.since(self.at) < AVOIDED_FOR
-    }
 }
 
 fn add(list: &mut Vec<FailedStarts>, agent: &AgentId, at: Timestamp, message: &str) {
@@ -63,15 +53,6 @@ impl ClusterState {
             add(&mut list, &task.agent, task.at, &task.message);
         }
         list
-    }
-
-    /// Whether the current configuration of an app has started, and serves, on another agent than this one.
-    pub fn runs_elsewhere(&self, app: &AppId, agent: &AgentId, now: Timestamp) -> bool {
-        self.app_instances(app).any(|row| {
-            row.task.as_ref().is_some_and(|task| task.agent != *agent)
-                && !self.is_outdated(row)
-                && (row.is_ready() || self.is_not_listening(row, now))
-        })
     }
 
     /// Records the failure of a task of the current configuration, if the task had not started.

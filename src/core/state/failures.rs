@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use crate::domain::{
-    AgentId, AppId, DeploymentId, Evidence, Exit, HealthResult, RoutedPort, SpecVersion, TaskId, TaskState,
-    Timestamp,
+    AgentId, AppId, DeploymentId, Evidence, Exit, HealthResult, SpecVersion, TaskId, TaskState, Timestamp,
 };
 
 /// Maximum number of deployments whose failures are kept.
@@ -71,25 +70,6 @@ impl ClusterState {
         failures.map(|failure| &**failure).find(|failure| failure.app == *app)
     }
 
-    /// The service port on which a failed task tried to listen, although the proxy of its host listens there. Requires an
-    /// "in use" error, and the port number in the task's message, output, command or environment.
-    pub fn port_used_by_proxy(&self, failure: &FailedTask) -> Option<RoutedPort> {
-        let spec = &self.versions.get(&(failure.app.clone(), failure.version))?.spec;
-        let output = failure.evidence.as_ref().map_or("", |evidence| evidence.output.as_str());
-        let errors = [failure.message.as_str(), output];
-        let is_in_use = errors.iter().any(|text| text.to_ascii_lowercase().contains("in use"));
-        if !is_in_use || !self.has_proxies() || !spec.is_host_network() || spec.require_ports {
-            return None;
-        }
-        let command = spec.cmd.iter().chain(&spec.args).chain(spec.env.values()).map(String::as_str);
-        let texts: Vec<&str> = errors.into_iter().chain(command).collect();
-        let mut ports = spec
-            .routed_ports(self.level)
-            .into_iter()
-            .filter(|port| spec.marathon_lb_group(port.index).is_none());
-        ports.find(|port| texts.iter().any(|text| contains_number(text, port.service_port)))
-    }
-
     /// The deployment that recorded a failure of this task, if that failure has no [`Evidence`] yet.
     pub fn deployment_lacking_evidence(&self, agent: &AgentId, task: &TaskId) -> Option<&DeploymentId> {
         let lacks_evidence = |failure: &Arc<FailedTask>| {
@@ -127,8 +107,4 @@ impl ClusterState {
         let oldest = counted().min_by_key(|(_, failures)| failures.version).map(|(id, _)| id.clone());
         oldest.iter().for_each(|id| drop(self.failures.remove(id)));
     }
-}
-
-fn contains_number(text: &str, number: u16) -> bool {
-    text.split(|c: char| !c.is_ascii_digit()).any(|digits| digits.parse() == Ok(number))
 }

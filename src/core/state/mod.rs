@@ -1,29 +1,28 @@
 //! The replicated state machine: [`apply()`] records a [`LogEntry`] in the [`ClusterState`].
 //!
-//! It is deterministic: the same log gives the same state on every master and in every version.
+//! It is deterministic: the same log gives the same state on every master and in every version. So nothing that
+//! `apply` reaches may change its result; `tests/it/tidy/apply_reach.txt` lists that.
 
 mod absent_data;
 mod app_data;
 pub mod apply;
 mod authority;
-mod awaited_migrations;
 mod brake;
 mod capabilities;
 pub mod certificates;
 mod cluster_state;
 pub mod codec;
 pub mod command;
-mod data_work;
 mod datacenters;
 pub mod digest;
 pub mod event;
 mod failed_starts;
 mod failures;
 pub mod frameworks;
+mod frozen;
 mod groups;
 pub mod history;
 mod hosts;
-mod image_volumes;
 mod images;
 mod index;
 mod instance_state;
@@ -31,9 +30,6 @@ pub mod invariants;
 pub mod jobs;
 pub mod joins;
 pub mod kv;
-mod migrated_volumes;
-mod migration_runs;
-mod moved_data;
 mod owner;
 pub mod packed;
 mod project_directories;
@@ -44,16 +40,13 @@ mod receivers;
 mod recoveries;
 pub mod refusal;
 mod releases;
-mod replaced_versions;
 mod requests;
-mod restarts;
 pub mod rows;
 mod scoped;
 mod sealed;
 mod secrets;
 mod settings;
 mod started_times;
-mod starting_dependencies;
 mod stored_images;
 pub mod table;
 mod tokens;
@@ -75,6 +68,7 @@ pub use datacenters::{DatacenterChange, Datacenters, LinkRow};
 pub use event::{Event, Origin};
 pub use failed_starts::FailedStarts;
 pub use failures::{DeploymentFailures, FailedTask};
+pub use frozen::{DataMoves, MigrationResult, ReplacedVersion, replacing_directories};
 pub use groups::{EarlierGroups, GroupChangeRecord, GroupVersionRow};
 pub use history::{EventId, History, PastEvent};
 pub use hosts::HostConflict;
@@ -85,8 +79,6 @@ pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, Schedu
 pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
-pub use migration_runs::MigrationResult;
-pub use moved_data::{DataMoves, replacing_directories};
 pub use project_volumes::ProjectVolume;
 pub use pulls::RecordedPull;
 pub use quotas::{QuotaExceeded, RoleLimit};
@@ -94,7 +86,6 @@ pub use receivers::{Notified, ProblemKey, Receiver};
 pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};
 pub use refusal::Refusal;
 pub use releases::{DeploymentExtra, RELEASES_MAX, Release, ReleaseOutcome};
-pub use replaced_versions::ReplacedVersion;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,

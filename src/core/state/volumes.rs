@@ -53,18 +53,6 @@ pub struct PersistentVolume {
     pub has_task: bool,
 }
 
-impl PersistentVolume {
-    /// Set if its task belongs to no instance. Stopping the app would then only stop those that use another volume.
-    pub fn unknown_user_note(&self) -> Option<String> {
-        (self.has_task && self.status == VolumeStatus::Unclaimed).then(|| {
-            format!(
-                "Volume {} is in use by a task that is no longer part of {}; try again when its agent has stopped it",
-                self.instance, self.app
-            )
-        })
-    }
-}
-
 impl VolumeRow {
     pub(super) fn new(agent: &AgentId, instance: &InstanceId) -> Self {
         Self {

@@ -17,6 +17,7 @@ mod images;
 mod instances;
 mod jobs;
 mod last_good;
+mod migrated_volumes;
 mod owner;
 mod project_volumes;
 mod recoveries;

@@ -1,16 +1,12 @@
 //! What follows when an instance with a restart policy ends.
 
-use super::{ClusterState, InstanceRow};
 use crate::domain::AppId;
 use crate::domain::run_spec::lifecycle::RestartPolicy;
+use crate::state::{ClusterState, InstanceRow};
 
 impl ClusterState {
     pub fn restart_policy(&self, row: &InstanceRow) -> Option<RestartPolicy> {
         self.effective_spec(row)?.restart_policy()
-    }
-
-    pub fn is_singleton(&self, row: &InstanceRow) -> bool {
-        self.effective_spec(row).is_some_and(|spec| spec.lifecycle.is_singleton)
     }
 
     /// Whether the app has ports, or another one of its group waits for its health. Its end is no success then.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
 use crate::domain::{AppId, AppVersion, SpecVersion};
+use crate::state::ClusterState;
 
 /// What a migration knows about the services that it needs, since they have started in other directories or lost their volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,10 +73,5 @@ impl ClusterState {
         self.apps.get(migration).is_some_and(|row| !row.moves.unmigrated.is_empty())
             && self.current(migration).is_some_and(|it| it.is_migration() && it.spec.instances > 0)
             && self.app_deployments(migration).all(|deployment| deployment.is_rollback)
-    }
-
-    /// Whether that is the only reason why [`Self::has_failed_last_run`].
-    pub fn only_lacks_run(&self, migration: &AppId) -> bool {
-        self.has_failed_last_run(migration) && self.apps.get(migration).is_some_and(|row| !row.has_failed_run)
     }
 }

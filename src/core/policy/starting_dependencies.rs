@@ -3,12 +3,11 @@
 //! The steps of a deployment order only the apps that it changes. Most apps are retried until their dependencies answer,
 //! but one with a limited number of attempts would fail the release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{ClusterState, DeploymentRow};
-use crate::domain::group::enclosing_groups;
-use crate::domain::{AppId, AppVersion, ROOT_GROUP, RunSpec, Timestamp};
+use crate::domain::{AppId, AppVersion, Timestamp};
+use crate::state::{ClusterState, DeploymentRow};
 
 /// After this long the app runs anyway, so that a check which never passes cannot block every release.
 const START_TIME_MAX: Duration = Duration::from_secs(300);
@@ -40,55 +39,6 @@ impl ClusterState {
             Some((app, starting_since(self, app, now)?.min(deployment.started_at).plus(limit)))
         });
         waits.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
-    }
-
-    /// The apps that `spec` or the groups of `app` depend on, each after the id of the app or group that names it.
-    pub fn direct_dependencies<'a>(
-        &'a self,
-        app: &'a AppId,
-        spec: &'a RunSpec,
-    ) -> impl Iterator<Item = (&'a String, &'a AppId)> {
-        self.dependency_ids(app, spec).flat_map(|id| self.apps_named_by(id).map(move |other| (id, other)))
-    }
-
-    /// The apps that `app` depends on, also through others.
-    pub fn all_dependencies<'a>(&'a self, app: &'a AppId) -> BTreeSet<&'a AppId> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![app]);
-        while let Some(app) = next.pop() {
-            let Some(current) = self.current(app) else { continue };
-            let direct = self.direct_dependencies(app, &current.spec).map(|(_, other)| other);
-            next.extend(direct.filter(|other| found.insert(*other)));
-        }
-        found
-    }
-
-    pub(super) fn dependency_ids<'a>(
-        &'a self,
-        app: &'a AppId,
-        spec: &'a RunSpec,
-    ) -> impl Iterator<Item = &'a String> {
-        let groups = enclosing_groups(app.as_str()).chain([ROOT_GROUP]).filter_map(|id| self.groups.get(id));
-        spec.dependencies.iter().chain(groups.flat_map(|group| &group.dependencies))
-    }
-
-    /// The app with this id, or those of the group.
-    pub(super) fn apps_named_by<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a AppId> {
-        self.apps.key(id).into_iter().chain(self.apps_in_group(id))
-    }
-
-    /// A sentence without its subject.
-    pub fn describe_awaited_dependency(&self, app: &AppId, now: Timestamp) -> Option<String> {
-        let current = self.current(app)?;
-        let (dependency, until) =
-            self.app_deployments(app).find_map(|row| self.awaited_dependency(row, current, now))?;
-        // A chain may lead out of the reader's scope.
-        let is_known = current.spec.dependencies.contains(dependency.as_str())
-            || (current.spec.name_in_project(app).is_some() && dependency.parent() == app.parent());
-        let name = if is_known { dependency.as_str() } else { "an indirect dependency" };
-        Some(format!(
-            "waits for {name}, which is not healthy yet, for at most {} s more",
-            until.since(now).as_secs()
-        ))
     }
 }
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
 use crate::domain::{AppId, SpecVersion};
+use crate::state::ClusterState;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacedVersion {
@@ -42,20 +42,5 @@ impl ClusterState {
                 || self.lacks_successful_run(migration, *needed)
         });
         lacked
-    }
-
-    /// Whether a rollback to this version of an app would do without a migration: one that it needs, or itself.
-    pub fn would_skip_migration(&self, app: &AppId, version: SpecVersion) -> bool {
-        self.would_skip_run(app, version) || !self.lacked_migrations(app, version).is_empty()
-    }
-
-    /// Whether a rollback would show this version of a migration as finished, although it has not succeeded. One that is running
-    /// goes on instead.
-    pub fn would_skip_run(&self, app: &AppId, version: SpecVersion) -> bool {
-        let config = self.versions.get(&(app.clone(), version)).map(|stored| stored.last_config_change);
-        self.lacks_successful_run(app, version)
-            && !self
-                .app_instances(app)
-                .any(|row| row.is_live() && row.is_counted() && self.config_of(row) == config)
     }
 }

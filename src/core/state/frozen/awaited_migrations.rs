@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{AppRow, ClusterState};
-use crate::domain::{AppId, AppVersion, Goal, RunSpec, SERVICE_LABEL, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion};
+use crate::state::{AppRow, ClusterState};
 
 impl ClusterState {
     pub fn awaited_migrations(&self, app: &AppId) -> impl Iterator<Item = &AppId> {
@@ -106,57 +106,5 @@ impl ClusterState {
         let is_same: Vec<bool> =
             earlier.map(|(_, it)| current.spec.diff(&it.spec) != SpecChange::Replace).collect();
         is_same.last() == Some(&false) && is_same.contains(&true)
-    }
-
-    /// Whether the current version of a migration is running, or will run without another request.
-    pub fn is_migration_under_way(&self, migration: &AppId) -> bool {
-        let mut current =
-            self.app_instances(migration).filter(|row| row.is_counted() && !self.is_outdated(row));
-        let is_stopped = self.current(migration).is_none_or(|it| it.spec.instances == 0);
-        !is_stopped
-            && (self.app_deployments(migration).next().is_some()
-                || current.any(|row| row.is_live() || row.is_pending()))
-    }
-
-    /// Whether a held app stays so until a user acts.
-    pub fn is_held_for_good(&self, app: &AppId) -> bool {
-        self.is_held_by_migration(app)
-            && !self.awaited_migrations(app).all(|it| self.is_migration_under_way(it))
-    }
-
-    /// Why an app without a deployment does not start its definition, and what follows.
-    pub fn describe_awaited_migration(&self, app: &AppId) -> Option<String> {
-        let migration = self.name_awaited_migration(app).filter(|_| self.waits_without_deployment(app))?;
-        let next = if self.awaited_migrations(app).all(|it| self.is_migration_under_way(it)) {
-            "that is under way"
-        } else {
-            self.advice_for_migration(self.known_awaited_migration(app))
-        };
-        Some(format!("its current definition does not start while {migration} has not succeeded; {next}"))
-    }
-
-    /// Such as `its migration /shop/migrate`. `None` if the app waits for none.
-    pub fn name_awaited_migration(&self, app: &AppId) -> Option<String> {
-        let known = self.known_awaited_migration(app).map(|it| format!("its migration {it}"));
-        known.or_else(|| self.awaits_migration(app).then(|| "a migration that it needs".to_owned()))
-    }
-
-    /// One that a reader of the app may know of. A chain may lead out of the reader's scope.
-    fn known_awaited_migration(&self, app: &AppId) -> Option<&AppId> {
-        let spec = &self.current(app)?.spec;
-        self.awaited_migrations(app).find(|it| {
-            spec.dependencies.contains(it.as_str())
-                || (spec.name_in_project(app).is_some() && it.parent() == app.parent())
-        })
-    }
-
-    /// How to run a migration that an app lacks. A JSON file without `instances` leaves a stopped one as it is.
-    pub fn advice_for_migration(&self, migration: Option<&AppId>) -> &'static str {
-        let spec = migration.and_then(|it| self.current(it)).map(|it| &it.spec);
-        if spec.is_some_and(|spec| spec.instances == 0 && !spec.labels.contains_key(SERVICE_LABEL)) {
-            r#"deploy both again (in JSON with "instances": 1, since the migration is stopped)"#
-        } else {
-            "deploy both again"
-        }
     }
 }

@@ -3,8 +3,8 @@
 //! A deployment without instances succeeds without a run, and makes the definition the last good one, since it may be meant to
 //! turn the migration off. So only the versions that had instances tell.
 
-use super::{ClusterState, ReplacedVersion};
 use crate::domain::{AppId, AppVersion, SpecChange, SpecVersion};
+use crate::state::{ClusterState, ReplacedVersion};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationResult {
@@ -77,12 +77,5 @@ impl ClusterState {
     pub fn is_unfinished_migration(&self, app: &AppId) -> bool {
         let result = self.apps.get(app).and_then(|row| self.migration_result(app, row.version));
         result == Some(MigrationResult::Unfinished)
-    }
-
-    /// Whether this version is a migration that was deployed without instances, and has not succeeded since. A rollback may
-    /// restore it, but only without instances.
-    pub fn is_restorable_only_stopped(&self, app: &AppId, version: SpecVersion) -> bool {
-        self.replaced_version(app, version) == Some(&ReplacedVersion::Worked)
-            && self.lacks_successful_run(app, version)
     }
 }

@@ -1,9 +1,9 @@
 //! What follows from the volumes of images that agents report.
 
-use super::{ClusterState, InstanceRow, TaskRow};
 use crate::domain::Sorting as _;
 use crate::domain::image_volume::{ImageVolume, ImageVolumeStatus, ImageVolumeUsage};
 use crate::domain::{AgentId, AppVersion, Goal};
+use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 impl ClusterState {
     pub fn image_volumes_on(&self, agent: &AgentId) -> &[ImageVolume] {
@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn keeps_the_volume_of_an_app_that_a_restored_state_lacks() {
-        let state = ClusterState { epoch: 2, ..ClusterState::default() };
+        let mut state = ClusterState::default();
+        state.epoch = 2;
         let status = |epoch| {
             let (app, usage) = (AppId::parse("/shop/db").unwrap(), ImageVolumeUsage::Unused);
             state.image_volume_status(&ImageVolume {
