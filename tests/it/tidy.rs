@@ -1,6 +1,8 @@
 //! Checks the architecture and conventions of the repository: module dependencies, pure modules, file sizes,
 //! links and documentation.
 
+mod apply_reach;
+mod calls;
 mod crate_layers;
 mod loops;
 mod sources;
@@ -19,12 +21,13 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("api_types", &["domain"]),
     ("state", &["domain"]),
     ("protocol", &["domain"]),
+    ("policy", &["domain", "state"]),
     ("endpoints", &["domain", "state", "protocol"]),
-    ("scheduler", &["domain", "state"]),
-    ("planner", &["domain", "state", "scheduler"]),
-    ("what_if", &["domain", "state", "scheduler", "planner"]),
-    ("responses", &["domain", "api_types", "state", "scheduler", "planner"]),
-    ("requests", &["domain", "api_types", "state", "planner", "responses"]),
+    ("scheduler", &["domain", "state", "policy"]),
+    ("planner", &["domain", "state", "policy", "scheduler"]),
+    ("what_if", &["domain", "state", "policy", "scheduler", "planner"]),
+    ("responses", &["domain", "api_types", "state", "policy", "scheduler", "planner"]),
+    ("requests", &["domain", "api_types", "state", "policy", "planner", "responses"]),
     ("store", &["domain", "state", "env"]),
     ("backup_file", &["domain", "state", "env"]),
     ("keyring", &["domain", "state"]),
@@ -54,6 +57,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "domain",
             "mesos",
             "state",
+            "policy",
             "protocol",
             "endpoints",
             "store",
@@ -73,6 +77,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mesos",
             "api_types",
             "state",
+            "policy",
             "endpoints",
             "planner",
             "scheduler",
@@ -87,10 +92,24 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("agent_client", &["domain", "state", "protocol", "store", "transport", "env"]),
     ("webhooks", &["domain", "api_types", "state", "service", "transport", "env"]),
-    ("frameworks", &["domain", "mesos", "api_types", "state", "scheduler", "service", "store", "env"]),
+    (
+        "frameworks",
+        &["domain", "mesos", "api_types", "state", "policy", "scheduler", "service", "store", "env"],
+    ),
     (
         "image_store",
-        &["domain", "state", "protocol", "planner", "service", "dispatcher", "store", "transport", "env"],
+        &[
+            "domain",
+            "state",
+            "policy",
+            "protocol",
+            "planner",
+            "service",
+            "dispatcher",
+            "store",
+            "transport",
+            "env",
+        ],
     ),
     ("links", &["domain", "api_types", "state", "protocol", "endpoints", "service", "transport", "env"]),
     (
@@ -98,6 +117,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "domain",
             "state",
+            "policy",
             "protocol",
             "planner",
             "scheduler",
@@ -122,6 +142,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mesos",
             "api_types",
             "state",
+            "policy",
             "protocol",
             "endpoints",
             "scheduler",
@@ -154,6 +175,7 @@ const ALL_MODULES: &[&str] = &[
     "api_types",
     "state",
     "protocol",
+    "policy",
     "endpoints",
     "scheduler",
     "planner",
@@ -201,6 +223,7 @@ const PURE: &[&str] = &[
     "api_types",
     "state",
     "protocol",
+    "policy",
     "endpoints",
     "scheduler",
     "planner",

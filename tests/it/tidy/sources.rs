@@ -36,6 +36,12 @@ impl Source {
         used
     }
 
+    /// Whether a `use` at the top of the file has this name.
+    pub fn imports(&self, name: &str) -> bool {
+        let mut imports = self.code.split("\nuse ").skip(1).filter_map(|rest| rest.split(';').next());
+        imports.any(|import| contains_word(import, name))
+    }
+
     pub fn is_tests(&self) -> bool {
         self.path.ends_with("/tests.rs") || self.path.contains("/tests/")
     }
