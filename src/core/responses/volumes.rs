@@ -2,6 +2,7 @@
 
 use crate::api_types::volume_backups::BackupStatus;
 use crate::api_types::volumes::{VolumeInfo, VolumeList};
+use crate::domain::VolumeStatus;
 use crate::state::{ClusterState, PersistentVolume};
 
 /// Maximum number of volumes in a list. The rest are only counted.

@@ -96,7 +96,7 @@ impl ClusterState {
     }
 
     /// Whether the app of an instance still exists. An app that was created later with the same id does not count.
-    pub(super) fn has_app(&self, row: &InstanceRow) -> bool {
+    pub(crate) fn has_app(&self, row: &InstanceRow) -> bool {
         self.apps.get(&row.app).is_some_and(|app| row.version >= app.created.unwrap_or_default())
     }
 

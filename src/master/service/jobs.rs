@@ -290,7 +290,7 @@ fn check_job(
     authorization::job_definition(&caller.access, state, id, &content.definition)?;
     check_dependencies(state, id, &content, &planned.jobs)?;
     let spec = &content.definition.spec;
-    check_stored_images(state, stored, spec)?;
+    check_stored_images(state, stored, spec).map_err(ServiceError::from)?;
     // The schedule of a job whose app is gone can still be changed.
     if let Some(like) = spec.like.as_ref().filter(|_| stored != Some(spec))
         && let Err(reason) = run_like(spec, like, planned.app(state, &like.app))
