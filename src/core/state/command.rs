@@ -75,11 +75,11 @@ pub enum Command {
         run: u64,
         since: Timestamp,
     },
-    /// Turns the brake on for lost agents, or adds agents to it. Proposed by `controllers::agent_liveness`, from
-    /// [`Level::RECOVERY`] on. Ignored while the brake of a restored cluster is on.
+    /// Turns the brake on for lost agents, or adds agents to it. Proposed by `controllers::agent_liveness`. Ignored while the
+    /// brake of a restored cluster is on.
     EngageBrake { agents: Vec<AgentId>, until: Timestamp },
     /// Turns on the brake of a restored cluster, because an agent has seen log entries that the only master has lost.
-    /// Proposed by `dispatcher`, from [`Level::V0_3`] on. Ignored unless it raises the epoch.
+    /// Proposed by `dispatcher`. Ignored unless it raises the epoch.
     RecordLostLog {
         epoch: u64,
         /// Time of the latest entry before the loss.
@@ -103,8 +103,8 @@ pub enum Command {
     /// Removes an agent that is gone for good. Proposed by `service`. Refused when the agent is unknown, reachable, or has
     /// tasks or volumes.
     RemoveAgent { agent: AgentId },
-    /// Changes join tokens and the keys of single agents. Proposed by `service`, from [`Level::ACCESS`] on. Refused when a
-    /// token does not admit the machine.
+    /// Changes join tokens and the keys of single agents. Proposed by `service`. Refused when a token does not admit the
+    /// machine.
     Join(Box<super::joins::JoinCommand>),
     /// Starts a deployment and makes the new versions of its apps current. Proposed by `service`.
     /// Refused when an app changed since planning, a service port was taken, or an app is locked by
@@ -133,8 +133,7 @@ pub enum Command {
     /// Sets the instance count of an app that runs on every agent. Proposed by `controllers`. Refused when `version` is
     /// not the app's current one.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },
-    /// Sets or removes the policy by which an app is scaled. Proposed by `service`, from [`Level::MEASUREMENTS`] on. Refused
-    /// when the app is unknown.
+    /// Sets or removes the policy by which an app is scaled. Proposed by `service`. Refused when the app is unknown.
     SetAutoscaling { app: AppId, policy: Option<AutoscalePolicy> },
     /// Sets the instance count of an autoscaled app. Proposed by `controllers::measuring`. Refused when the app has another
     /// version or count, has a deployment, or its policy does not allow `to`.
@@ -193,22 +192,21 @@ pub enum Command {
     /// Adds the last output of a failed task and its responses to health checks. Proposed by `dispatcher`. Ignored
     /// when the failure is no longer kept.
     RecordEvidence { agent: AgentId, task: TaskId, evidence: Evidence },
-    /// Records the digests that a task runs, for the images of its version that have none yet. Stops the task if its
-    /// version has other ones. Proposed by `dispatcher`, from [`Level::V0_2`] on. Ignores tasks of other agents.
+    /// Records the digests that a task runs, for the images of its version that have none yet. Stops the task if its version
+    /// has other ones. Proposed by `dispatcher`. Ignores tasks of other agents.
     PinImages { agent: AgentId, task: TaskId, digests: ImageDigests },
-    /// Records whether an agent has the images for the successor of a task. Proposed by `dispatcher`, from [`Level::V0_4`]
-    /// on. Ignored unless the task is on that agent and the configuration is current.
+    /// Records whether an agent has the images for the successor of a task. Proposed by `dispatcher`. Ignored unless the task
+    /// is on that agent and the configuration is current.
     RecordPull { agent: AgentId, result: Box<crate::domain::image::PullResult> },
-    /// Records an image whose blobs a majority of the masters has. Proposed by `image_store`, from [`Level::V0_3`] on, like the
-    /// next one.
+    /// Records an image whose blobs a majority of the masters has. Proposed by `image_store`, like the next one.
     StoreImage { name: String, config: crate::domain::Blob, layers: Vec<crate::domain::Blob> },
     /// Each image is paired with the time of its latest push, and stays if it was pushed again.
     RemoveImages { images: Vec<(String, Timestamp)> },
     /// Restarts the progress deadline of an upgrade, because a new instance waits for a pull that advances. Proposed by
-    /// `dispatcher`, from [`Level::V0_2`] on. Ignored when the app is not being upgraded.
+    /// `dispatcher`. Ignored when the app is not being upgraded.
     ExtendDeadline { app: AppId },
-    /// Records all persistent volumes of an agent. Those without an instance count as used disk. Proposed by `dispatcher`
-    /// and `service`, from [`Level::RECOVERY`] on, like the next three.
+    /// Records all persistent volumes of an agent. Those without an instance count as used disk. Proposed by `dispatcher` and
+    /// `service`, like the next three.
     RecordVolumes { agent: AgentId, volumes: Vec<StoredVolume> },
     /// Lets agents delete volumes at once, and removes their instances. Refused when one is in use, unless `stop_tasks`.
     PurgeVolumes { volumes: Vec<(AgentId, InstanceId)>, stop_tasks: bool },
@@ -218,7 +216,7 @@ pub enum Command {
     /// scale-up. Refused unless its app has persistent volumes.
     AttachVolume { agent: AgentId, volume: InstanceId, replace: Option<InstanceId> },
     /// As `AttachVolume`, but the instance is desired, and a task that a restored state does not know may use the volume.
-    /// That task stops before the next one starts. Proposed by `service`, from [`Level::V0_3`] on.
+    /// That task stops before the next one starts. Proposed by `service`.
     AdoptVolume { agent: AgentId, volume: InstanceId, replace: Option<InstanceId> },
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
@@ -246,7 +244,7 @@ pub enum Command {
     CancelRelocation { instances: Vec<InstanceId> },
     /// Ends the backoff of an app. Proposed by `service`.
     ResetDelay { app: AppId },
-    /// Notes versions whose deployment failed or was cancelled. Proposed by `controllers::deployments`, from level 2.
+    /// Notes versions whose deployment failed or was cancelled. Proposed by `controllers::deployments`.
     RecordUnsuccessful { versions: Vec<(AppId, SpecVersion)> },
     /// Deletes old idempotency keys and unused versions of apps. Proposed by
     /// `controllers::garbage_collector`.
@@ -259,21 +257,21 @@ pub enum Command {
     /// Ends sessions, and releases or deletes the keys that they hold. Proposed by `service` and
     /// `controllers::sessions`. Ignores unknown sessions.
     EndSessions { sessions: Vec<String> },
-    /// Creates the data key, or changes its seals. Proposed by `controllers::data_key` and `service`, from
-    /// [`Level::ACCESS`] on. Refused unless the stored one is `expected`.
+    /// Creates the data key, or changes its seals. Proposed by `controllers::data_key` and `service`. Refused unless the
+    /// stored one is `expected`.
     SetDataKey { expected: Option<Arc<DataKey>>, data_key: Arc<DataKey> },
-    /// Proposed by `service`, from [`Level::ACCESS`] on, like the next two. Refused when a token has the same name.
+    /// Proposed by `service`, like the next two. Refused when a token has the same name.
     CreateToken { digest: String, token: Box<TokenRow> },
     /// Ignores an unknown token.
     RevokeToken { digest: String },
     /// Ignores an unknown token.
     RecordTokenUse { digest: String, at: Timestamp },
-    /// Sets or deletes the quota of a role. Stops no task. Proposed by `service`, from [`Level::FRAMEWORKS`] on.
+    /// Sets or deletes the quota of a role. Stops no task. Proposed by `service`.
     SetQuota { role: String, quota: Option<Box<Quota>> },
-    /// Sets, deletes or encrypts a secret. Proposed by `service` and `controllers::data_key`, from [`Level::ACCESS`] on.
+    /// Sets, deletes or encrypts a secret. Proposed by `service` and `controllers::data_key`.
     ChangeSecret { name: String, change: SecretChange },
     /// Names this datacenter, or changes the link to another. Proposed by `service`, `controllers::manager` and
-    /// `controllers::data_key`, from [`Level::DATACENTERS`] on.
+    /// `controllers::data_key`.
     ChangeDatacenter { name: crate::domain::DatacenterName, change: super::DatacenterChange },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
@@ -296,49 +294,46 @@ pub enum Command {
         /// Id of the new instance that is created if the run retries.
         replacement: InstanceId,
     },
-    /// Like `StartRun` for a scheduled time, and adds the time to `ScheduleRow::started`. Proposed by `controllers::jobs`,
-    /// from [`Level::RECOVERY`] on.
+    /// Like `StartRun` for a scheduled time, and adds the time to `ScheduleRow::started`. Proposed by `controllers::jobs`.
     StartScheduledRun {
         start: Box<StartRun>,
         /// The first of the earlier times that have passed without a run.
         first_missed: Option<Timestamp>,
     },
-    /// Makes the instance of a run pending again, because its launch was never sent. Proposed by
-    /// `controllers::unsent_runs`, from [`Level::RECOVERY`] on. Ignored unless the task is staging and unreachable.
+    /// Makes the instance of a run pending again, because its launch was never sent. Proposed by `controllers::unsent_runs`.
+    /// Ignored unless the task is staging and unreachable.
     RequeueUnsentTask { task: TaskId },
-    /// Changes a framework, or its tasks. Proposed by `service::frameworks`, from [`Level::FRAMEWORKS`] on.
+    /// Changes a framework, or its tasks. Proposed by `service::frameworks`.
     Framework(Box<super::frameworks::FrameworkCommand>),
-    /// Sets the time of the state back, and the timers with it. Proposed by `controllers::clock`, from
-    /// [`Level::RECOVERY`] on. Ignored unless `to` is earlier.
+    /// Sets the time of the state back, and the timers with it. Proposed by `controllers::clock`. Ignored unless `to` is
+    /// earlier.
     CorrectTime { to: Timestamp },
-    /// Creates the certificate authority, or seals its key again. Proposed by `daemon::authority`, from [`Level::ACCESS`]
-    /// on. Ignored unless the stored one has the certificate `expected`.
+    /// Creates the certificate authority, or seals its key again. Proposed by `daemon::authority`. Ignored unless the stored
+    /// one has the certificate `expected`.
     SetAuthority { expected: Option<String>, authority: Arc<AuthorityRow> },
-    /// Changes certificates of host names, and orders for them. Proposed by `service` and `controllers::certificates`, from
-    /// [`Level::INGRESS`] on. Refused as a whole if a key is encrypted with an earlier data key.
+    /// Changes certificates of host names, and orders for them. Proposed by `service` and `controllers::certificates`.
+    /// Refused as a whole if a key is encrypted with an earlier data key.
     ChangeCertificates { changes: Vec<super::certificates::CertificateChange> },
-    /// Stores the requests of the old version for the bake of an upgrade. Proposed by `controllers::deployments`, from
-    /// level 6, like the next one. Ignored if the upgrade has ended.
+    /// Stores the requests of the old version for the bake of an upgrade. Proposed by `controllers::deployments`, like the
+    /// next one. Ignored if the upgrade has ended.
     RecordBaseline { app: AppId, deployment: DeploymentId, rate: ErrorRate },
     /// Starts a rollback, and lets the failed deployment's changes of `apps` go on as the deployment `rest`.
     RollBackPartly { rollback: Box<StartDeployment>, rest: DeploymentId, apps: Vec<AppId> },
-    /// Changes a setting of the cluster, or a login to a registry. Proposed by `service` and `controllers::data_key`, from
-    /// [`Level::V0_3`] on.
+    /// Changes a setting of the cluster, or a login to a registry. Proposed by `service` and `controllers::data_key`.
     ChangeSetting { key: String, change: super::SettingChange },
-    /// Proposed by `dispatcher`, from [`Level::V0_3`] on. Ignores an unknown agent.
+    /// Proposed by `dispatcher`. Ignores an unknown agent.
     RecordMachine { agent: AgentId, report: Arc<crate::domain::MachineReport> },
     /// Gives a project a deleted or unclaimed volume, and its present one counts as deleted. Refused while a task uses that
-    /// one. With `None`, the project starts with an empty volume. Proposed by `service`, from [`Level::V0_3`] on.
+    /// one. With `None`, the project starts with an empty volume. Proposed by `service`.
     SetProjectVolume { project: AppId, volume: Option<(AgentId, InstanceId)> },
-    /// Configures, starts or ends backups of volumes. Proposed by `service` and `controllers::volume_backups`, from
-    /// [`Level::V0_3`] on, like the next one.
+    /// Configures, starts or ends backups of volumes. Proposed by `service` and `controllers::volume_backups`, like the next
+    /// one.
     ChangeBackups(Box<super::BackupChange>),
     /// A step in the move of a volume. Refused when the volume or one of its agents has changed.
     MoveVolume(Box<super::MoveChange>),
-    /// A step in the recovery of a volume, or the record of its loss. Proposed by `service` and `controllers`, from
-    /// [`Level::V0_4`] on.
+    /// A step in the recovery of a volume, or the record of its loss. Proposed by `service` and `controllers`.
     ChangeRecovery(Box<super::RecoveryChange>),
-    /// Follows the start of `deployment`, and is ignored if that was refused. Proposed by `service`, from [`Level::V0_4`] on.
+    /// Follows the start of `deployment`, and is ignored if that was refused. Proposed by `service`.
     RecordDirectories { deployment: DeploymentId, project: AppId, directories: ProjectDirectories },
     /// As `RecordDirectories`, for releases, jobs, policies and secrets.
     RecordExtras { deployment: DeploymentId, extras: Vec<super::DeploymentExtra> },
@@ -421,7 +416,7 @@ pub struct StartDeployment {
     /// The API request, for the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Arc<Origin>>,
-    /// Set only if the deployment starts, from [`Level::V0_3`] on. See [`super::ClusterState::with_secrets`].
+    /// Set only if the deployment starts. See [`super::ClusterState::with_secrets`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<(String, SecretChange)>,
 }
@@ -452,7 +447,7 @@ pub struct AppChange {
     /// `last_config_change` of an earlier version with the same configuration. Instances that run it are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_as: Option<SpecVersion>,
-    /// The digests with which a new configuration begins. Never set below [`Level::V0_2`].
+    /// The digests with which a new configuration begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<PinnedImages>,
 }

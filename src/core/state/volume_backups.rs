@@ -70,7 +70,7 @@ pub enum BackupChange {
         job: String,
         result: Result<CompletedBackup, VolumeFailure>,
     },
-    /// Accepts the findings of the backups with these ids, unless later ones have followed. Needs level 7.
+    /// Accepts the findings of the backups with these ids, unless later ones have followed.
     Accept(Vec<(BackupSubject, String)>),
 }
 
