@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Intent;
 use super::app_instances::{AppInstances, is_unreachable, serves};
-use crate::domain::{AgentId, AppId, InstanceId, Level, Timestamp, UnreachableStrategy};
+use crate::domain::{AgentId, AppId, InstanceId, Timestamp, UnreachableStrategy};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
@@ -48,7 +48,9 @@ impl UnreachableInstances {
     ) {
         let Some(task) = row.task.as_ref().filter(|_| is_unreachable(row)) else { return };
         let Some(since) = task.unreachable_since else { return };
-        if state.max_attempts(row).is_some() || state.is_singleton(row) {
+        if state.max_attempts(row).is_some()
+            || state.effective_spec(row).is_some_and(|spec| spec.lifecycle.is_singleton)
+        {
             return; // It may still be running, so a replacement could do its work twice.
         }
         let strategy = state.app_version_of(row).map(|app_version| app_version.spec.unreachable_strategy());
@@ -61,7 +63,7 @@ impl UnreachableInstances {
             self.replaced.push((row.id.clone(), new_id(&row.app)));
         } else if self.is_due(since, expunge, now) {
             self.expunged.push(row.id.clone());
-            if row.has_volumes && state.level() >= Level::V0_4 {
+            if row.has_volumes {
                 self.lost_volumes.push((task.agent.clone(), row.id.clone()));
             }
         } else if !task.inactive && self.is_due(since, inactive, now) {

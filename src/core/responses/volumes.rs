@@ -2,6 +2,7 @@
 
 use crate::api_types::volume_backups::BackupStatus;
 use crate::api_types::volumes::{VolumeInfo, VolumeList};
+use crate::domain::VolumeStatus;
 use crate::state::{ClusterState, PersistentVolume};
 
 /// Maximum number of volumes in a list. The rest are only counted.
@@ -40,5 +41,17 @@ impl VolumeInfo {
                 .running_move(&volume.instance)
                 .and_then(|row| Some(state.agents.get(&row.to)?.info.hostname.clone())),
         }
+    }
+}
+
+impl PersistentVolume {
+    /// Set if its task belongs to no instance. Stopping the app would then only stop those that use another volume.
+    pub fn unknown_user_note(&self) -> Option<String> {
+        (self.has_task && self.status == VolumeStatus::Unclaimed).then(|| {
+            format!(
+                "Volume {} is in use by a task that is no longer part of {}; try again when its agent has stopped it",
+                self.instance, self.app
+            )
+        })
     }
 }

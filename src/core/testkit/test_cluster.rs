@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::{AppBuilder, an_agent, simulated_agent_updates};
 use crate::domain::{
-    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Resources, TaskId, TaskState, TaskStatus,
-    Timestamp,
+    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Level, Resources, SERVICE_PORTS, TaskId,
+    TaskState, TaskStatus, Timestamp,
 };
 use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
+use crate::requests::{Request, RequestContext, RequestError, StartedDeployment, plan_request};
 use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, run_cycle};
 use crate::state::invariants::broken_invariants;
 use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placement, apply};
@@ -15,7 +16,7 @@ use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placem
 /// After this many rounds, [`TestCluster::settle`] panics instead of running forever.
 const ROUNDS_MAX: usize = 1_000;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct TestCluster {
     pub state: ClusterState,
     ids_created: u128,
@@ -42,7 +43,26 @@ impl NewIds for TestIds {
     }
 }
 
+impl Default for TestCluster {
+    fn default() -> Self {
+        Self::at_level(Level::LATEST)
+    }
+}
+
 impl TestCluster {
+    /// A lower level than [`Level::MIN`] is only for tests of `apply`, since nothing is planned on such a state.
+    pub fn at_level(level: Level) -> Self {
+        Self {
+            state: ClusterState::at_level(level),
+            ids_created: 0,
+            now: Timestamp::default(),
+            error_rates: Default::default(),
+            leading_since: Timestamp::default(),
+            placement_index: PlacementIndex::default(),
+            reconciler: Reconciler::default(),
+        }
+    }
+
     /// Registers agents `a1` to `a<count>`.
     pub fn with_agents(count: usize) -> Self {
         let mut test_cluster = Self::default();
@@ -81,6 +101,24 @@ impl TestCluster {
         self.record(vec![an_agent(id).register()]);
     }
 
+    /// Plans a request as the leader does, and records its commands.
+    ///
+    /// # Errors
+    /// Those of [`plan_request`]. The state is then unchanged.
+    pub fn request(&mut self, request: impl Into<Request>) -> Result<StartedDeployment, RequestError> {
+        let id = DeploymentId::new(format!("d{}", self.next_number()));
+        let context = RequestContext {
+            now: self.now,
+            service_ports: SERVICE_PORTS,
+            password_error: Box::new(|_, _| None),
+        };
+        let (commands, started) = plan_request(&mut self.state.clone(), &request.into(), &id, &context)?;
+        let applied = self.record(commands);
+        assert_eq!(applied.refusals, [], "commands for an unchanged state are accepted");
+        Ok(StartedDeployment { index: applied.index, ..started })
+    }
+
+    /// Starts a deployment without the checks and rules of [`TestCluster::request`].
     pub fn deploy(&mut self, app: &AppBuilder) -> DeploymentId {
         self.deploy_together(std::slice::from_ref(app))
     }
