@@ -30,16 +30,6 @@ fn main() -> ExitCode {
     {
         std::process::exit(platformd::agent::driver::pause::hold_pause(std::path::Path::new(file)));
     }
-    // For `ExecStopPost` of the agent's unit.
-    if arguments == ["move-cgroups"] {
-        let Err(error) = platformd::agent::driver::cgroup::move_out_of_unit() else {
-            return ExitCode::SUCCESS;
-        };
-        let text = format!(
-            "cannot move the cgroups of tasks out of the agent's unit: {error}; stop the tasks or reboot"
-        );
-        return platformd::cli::ExitError::new(platformd::cli::exit_code::FAILED, text).report();
-    }
     if arguments.first().is_some_and(|command| command == "proxy") {
         platformd::env::process::detach(c"platformd-proxy");
     }

@@ -378,7 +378,6 @@ impl<'a> Restic<'a> {
 
 /// What a process has read and written, also through sockets. Source: proc_pid_io(5).
 fn transferred_bytes(pid: u32) -> Option<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let counter = |name| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
-    Some(counter("rchar:")?.saturating_add(counter("wchar:")?))
+    let io = procfs::process::Process::new(pid.cast_signed()).and_then(|process| process.io()).ok()?;
+    Some(io.rchar.saturating_add(io.wchar))
 }

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use procfs::MountEntry;
 use serde::{Deserialize, Serialize};
 
-pub use self::v2::move_out_of_unit;
 use super::limits::Limits;
-use platformd_base::env::process_identity;
+use platformd_base::env::{proc_files, process_identity};
 use platformd_core::domain::TaskId;
 
 /// Parent group of all tasks, at the top of a hierarchy.
@@ -54,9 +54,8 @@ pub struct TaskCgroups {
 impl Cgroups {
     /// Finds the writable hierarchies. Logs a warning if some limits cannot be enforced.
     pub fn detect() -> Self {
-        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let found = Self::find(&mounts, &own);
+        let mounts = proc_files::cgroup_mounts().unwrap_or_default();
+        let found = Self::find(&mounts, v2_group(std::process::id().cast_signed()).as_deref());
         let missing = match &found.kind {
             Kind::V2(parent) => v2::CONTROLLERS.into_iter().filter(|name| !parent.has(name)).collect(),
             Kind::None => v2::CONTROLLERS.to_vec(),
@@ -87,14 +86,14 @@ impl Cgroups {
         }
     }
 
-    /// `mounts` and `own` are the contents of `/proc/self/mounts` and `/proc/self/cgroup`.
-    fn find(mounts: &str, own: &str) -> Self {
+    /// `own` is the [`v2_group`] of this process.
+    fn find(mounts: &[MountEntry], own: Option<&str>) -> Self {
         let v1 = |controller| writable_v1(mounts, controller);
         let (cpu, memory, pids) = (v1("cpu"), v1("memory"), v1("pids"));
         if cpu.is_some() || memory.is_some() || pids.is_some() {
             return Self { kind: Kind::V1 { cpu, memory, pids } };
         }
-        let parent = v2_mount(mounts).and_then(|mount| v2::Parent::find(&mount, own));
+        let parent = v2_mount(mounts).and_then(|mount| v2::Parent::find(&mount, own?));
         Self { kind: parent.map_or(Kind::None, Kind::V2) }
     }
 
@@ -156,7 +155,7 @@ impl TaskCgroups {
         Ok(())
     }
 
-    /// Where the groups are, which differs from the stored paths after [`move_out_of_unit`].
+    /// Where the groups are, which may differ from the stored paths: see [`v2::moved_group`].
     fn dirs(&self) -> impl Iterator<Item = PathBuf> {
         self.dirs.iter().map(|dir| v2::moved_group(dir).unwrap_or_else(|| dir.clone()))
     }
@@ -211,11 +210,8 @@ impl TaskCgroups {
 
 /// Removes the groups that contain those of tasks. The kernel refuses this while any task has one.
 pub fn remove_empty_parents() {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    for line in mounts.lines() {
-        if let [_, point, "cgroup" | "cgroup2", ..] = line.split(' ').collect::<Vec<_>>().as_slice() {
-            let _may_be_in_use = fs::remove_dir(Path::new(point).join(TASKS_GROUP));
-        }
+    for mount in proc_files::cgroup_mounts().unwrap_or_default() {
+        let _may_be_in_use = fs::remove_dir(Path::new(&mount.fs_file).join(TASKS_GROUP));
     }
 }
 
@@ -230,23 +226,22 @@ fn shares_to_weight(shares: u64) -> u64 {
 }
 
 /// The parent group in the hierarchy of a version 1 controller, if it is writable.
-fn writable_v1(mounts: &str, controller: &str) -> Option<PathBuf> {
-    let mount = mounts.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [_, point, "cgroup", options, ..] = fields.as_slice() else { return None };
-        options.split(',').any(|option| option == controller).then(|| PathBuf::from(point))
-    })?;
-    let dir = mount.join(TASKS_GROUP);
+fn writable_v1(mounts: &[MountEntry], controller: &str) -> Option<PathBuf> {
+    let mount =
+        mounts.iter().find(|it| it.fs_vfstype == "cgroup" && it.fs_mntops.contains_key(controller))?;
+    let dir = Path::new(&mount.fs_file).join(TASKS_GROUP);
     create_dir(&dir).ok()?;
     fs::OpenOptions::new().write(true).open(dir.join("cgroup.procs")).ok().map(|_| dir)
 }
 
-pub(super) fn v2_mount(mounts: &str) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [_, point, "cgroup2", ..] = fields.as_slice() else { return None };
-        Some(PathBuf::from(point))
-    })
+pub(super) fn v2_mount(mounts: &[MountEntry]) -> Option<PathBuf> {
+    mounts.iter().find(|mount| mount.fs_vfstype == "cgroup2").map(|mount| PathBuf::from(&mount.fs_file))
+}
+
+/// The group of a process in version 2, relative to the mount.
+pub(super) fn v2_group(pid: i32) -> Option<String> {
+    let group = proc_files::cgroups(pid).into_iter().find(|group| group.hierarchy == 0)?;
+    group.pathname.strip_prefix('/').map(str::to_owned)
 }
 
 fn create_dir(dir: &Path) -> io::Result<()> {
@@ -268,6 +263,11 @@ mod tests {
         Limits::of(&resources, ResourceLimits::default())
     }
 
+    fn find(mounts: &str, own: Option<&str>) -> Cgroups {
+        let mounts: Vec<MountEntry> = procfs::FromRead::from_read(mounts.as_bytes()).unwrap();
+        Cgroups::find(&mounts, own)
+    }
+
     fn read(path: PathBuf) -> String {
         fs::read_to_string(path).unwrap()
     }
@@ -282,7 +282,7 @@ mod tests {
             fs::write(at(controller).join(TASKS_GROUP).join("cgroup.procs"), "").unwrap();
             mounts += &format!("cgroup {} cgroup rw,relatime,{controller} 0 0\n", at(controller).display());
         }
-        let cgroups = Cgroups::find(&mounts, "");
+        let cgroups = find(&mounts, None);
         assert!(cgroups.limits_memory());
         let task = TaskId::new("web.instance-1._app.1");
         let created = cgroups.create(&task, &limits()).unwrap();
@@ -297,7 +297,7 @@ mod tests {
     fn limits_memory_and_swap_on_v2() {
         let root = tempfile::tempdir().unwrap();
         let mounts = format!("cgroup2 {} cgroup2 rw 0 0\n", root.path().display());
-        let cgroups = Cgroups::find(&mounts, "0::/system.slice/platformd.service\n");
+        let cgroups = find(&mounts, Some("system.slice/platformd.service"));
         let created = cgroups.create(&TaskId::new("t"), &limits()).unwrap();
         let dir = root.path().join("platformd/t");
         assert_eq!(read(dir.join("memory.max")), (64u64 << 20).to_string());
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn applies_no_limits_without_mounted_cgroups() {
-        assert_eq!(Cgroups::find("proc /proc proc rw 0 0\n", "0::/\n"), Cgroups::none());
+        assert_eq!(find("proc /proc proc rw 0 0\n", Some("")), Cgroups::none());
     }
 
     #[test]

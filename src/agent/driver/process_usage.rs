@@ -6,18 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Usage;
-use super::cgroup::{counter_in, v2_mount};
+use super::cgroup::{counter_in, v2_group, v2_mount};
+use platformd_base::env::proc_files::cgroup_mounts;
 use platformd_base::env::process_identity;
 use platformd_base::env::process_identity::SessionUsage;
 use platformd_core::domain::TaskId;
 
 /// `pid` is the first process of the task, and so the id of its Unix session.
 pub(super) fn of_task(task: &TaskId, pid: i32) -> Option<Usage> {
-    let own = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let group =
-        own.lines().find_map(|line| line.strip_prefix("0::/")).filter(|path| path.ends_with(task.as_str()));
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let dir = group.zip(v2_mount(&mounts)).map(|(path, mount)| mount.join(path));
+    let group = v2_group(pid).filter(|path| path.ends_with(task.as_str()));
+    let dir = group.and_then(|path| Some(v2_mount(&cgroup_mounts().ok()?)?.join(path)));
     dir.and_then(|dir| of_cgroup(&dir)).or_else(|| {
         let SessionUsage { cpu_time, memory_bytes } = process_identity::session_usage(pid)?;
         Some(Usage { cpu_time, memory_bytes, ..Usage::default() })

@@ -4,8 +4,7 @@
 //! be read instead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +15,9 @@ use tokio::sync::watch;
 use crate::driver::TaskHandle;
 use crate::{HostProxy as _, KernelPorts, Listener, PortProbe, ProxyClient};
 use platformd_base::env;
-use platformd_base::env::process_identity::all_pids;
+use platformd_base::env::proc_files::{
+    all_pids, cgroups, command_line, process_name, socket_inodes, tcp_listeners,
+};
 use platformd_core::domain::PortRanges;
 use platformd_core::domain::machine_ports::{
     MACHINE_PORTS_MAX, MachinePorts, PortOwner, ReservedAddresses, is_overlapping,
@@ -136,13 +137,9 @@ impl PortScanner {
     fn find_owners(&self, listeners: &Listeners) -> ReservedAddresses {
         let mut found = ReservedAddresses::new();
         for (pid, owner) in all_pids().filter_map(|pid| Some((pid, program(pid)?))) {
-            let address = |descriptor: fs::DirEntry| {
-                let link = fs::read_link(descriptor.path()).ok()?;
-                let inode: u64 = link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()?;
-                listeners.get(&inode).copied()
-            };
-            let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            let addresses: Vec<SocketAddr> = descriptors.filter_map(address).collect();
+            let sockets = socket_inodes(pid).unwrap_or_default();
+            let addresses: Vec<SocketAddr> =
+                sockets.iter().filter_map(|it| listeners.get(it)).copied().collect();
             if owner == PortOwner::Sshd
                 || addresses.iter().any(|it| self.settings.cluster_ports.contains(&it.port()))
             {
@@ -154,39 +151,24 @@ impl PortScanner {
 }
 
 fn program(pid: i32) -> Option<PortOwner> {
-    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-    match read("comm")?.trim() {
+    match process_name(pid)?.as_str() {
         "sshd" => {
             // A session listens on forwarded ports, and the sshd of a task or a container on those of an app.
-            let line = read("cmdline")?;
+            let line = command_line(pid).first()?.to_string_lossy().into_owned();
             let is_session = line.starts_with("sshd: ") && !line.contains("[listener]");
-            let is_task = read("cgroup").is_some_and(|path| path.contains("platformd"));
+            let is_task = cgroups(pid).iter().any(|group| group.pathname.contains("platformd"));
             let is_contained =
                 fs::read_link(format!("/proc/{pid}/ns/pid")).ok() != fs::read_link("/proc/self/ns/pid").ok();
             (!is_session && !is_task && !is_contained).then_some(PortOwner::Sshd)
         }
         name if name.starts_with("platformd") => {
-            read("cmdline")?.split('\0').any(|word| word == "master").then_some(PortOwner::Master)
+            command_line(pid).iter().any(|word| word == "master").then_some(PortOwner::Master)
         }
         _ => None,
     }
 }
 
-/// The kernel lists listeners before connections, which are not read. Source: proc_net_tcp in its documentation.
 fn listeners() -> Listeners {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().filter_map(|table| File::open(table).ok());
-    tables
-        .flat_map(|table| BufReader::new(table).lines().skip(1).map_while(|line| parse_listener(&line.ok()?)))
-        .collect()
-}
-
-fn parse_listener(line: &str) -> Option<(u64, SocketAddr)> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, _, "0A", _, _, _, _, _, inode, ..] = fields.as_slice() else { return None };
-    let (ip, port) = local.split_once(':')?;
-    let words = (0..4).map_while(|at| u32::from_str_radix(ip.get(at * 8..at * 8 + 8)?, 16).ok());
-    let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
-    let ipv6 = |_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from);
-    let ip = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from).or_else(ipv6).ok()?;
-    Some((inode.parse().ok()?, SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?)))
+    let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+    tcp_listeners().iter().map(|socket| (socket.inode, canonical(socket.local_address))).collect()
 }

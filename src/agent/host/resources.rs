@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use procfs::{Current as _, Meminfo};
+
 use platformd_core::domain::machine_usage::Capacity;
 use platformd_core::domain::{PortRanges, Resources, Scalar};
 
@@ -26,8 +28,7 @@ const MEMORY_LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/m
 pub fn measure(data_dir: &Path) -> io::Result<Resources> {
     let cpus = std::thread::available_parallelism()
         .map_err(|error| detection_error("processors", "cpus:4", &error.to_string()))?;
-    let mem =
-        memory_mib().ok_or_else(|| detection_error("memory", "mem:8192", "/proc/meminfo has no MemTotal"))?;
+    let mem = memory_mib().map_err(|error| detection_error("memory", "mem:8192", &error.to_string()))?;
     let disk = disk_mib(data_dir).map_err(|error| {
         detection_error("disk", "disk:10000", &format!("{}: {error}", data_dir.display()))
     })?;
@@ -46,7 +47,7 @@ pub fn measure(data_dir: &Path) -> io::Result<Resources> {
 /// # Errors
 /// If `/proc` is not readable.
 pub fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+    procfs::sys::kernel::random::boot_id().map_err(io::Error::other)
 }
 
 /// Whether less than 20 % of the machine's memory is available. It then takes 22 % to recover, because each change is an
@@ -58,9 +59,7 @@ pub(crate) fn is_low_on_memory(was_low: bool) -> bool {
 
 /// In bytes.
 pub(super) fn memory() -> Capacity {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let [free, total] =
-        ["MemAvailable:", "MemTotal:"].map(|key| meminfo(&text, key).unwrap_or(0) * BYTES_PER_MIB);
+    let (free, total) = Meminfo::current().map_or((0, 0), |it| (it.mem_available.unwrap_or(0), it.mem_total));
     Capacity { used: total.saturating_sub(free), free }
 }
 
@@ -73,18 +72,11 @@ fn available(total: u64, system: u64) -> u64 {
     total.saturating_sub(system).max(total / 2)
 }
 
-fn memory_mib() -> Option<u64> {
-    let total = meminfo(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
+fn memory_mib() -> procfs::ProcResult<u64> {
+    let total = Meminfo::current()?.mem_total / BYTES_PER_MIB;
     let limits = MEMORY_LIMITS.iter().filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
     let limit = limits.map(|bytes: u64| bytes / BYTES_PER_MIB).min();
-    Some(limit.map_or(total, |limit| total.min(limit)))
-}
-
-/// Returns MiB. The kernel writes "kB" but means KiB. Source: proc_meminfo(5).
-fn meminfo(text: &str, key: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib / 1024)
+    Ok(limit.map_or(total, |limit| total.min(limit)))
 }
 
 fn disk_mib(path: &Path) -> io::Result<u64> {
@@ -101,7 +93,6 @@ mod tests {
         assert_eq!(available(8192, SYSTEM_MEM), 7168);
         assert_eq!(available(1500, SYSTEM_MEM), 750);
         assert_eq!(available(0, SYSTEM_MEM), 0);
-        assert_eq!(meminfo("MemFree: 1 kB\nMemTotal:       16384000 kB\n", "MemTotal:"), Some(16000));
     }
 
     #[test]

@@ -80,9 +80,6 @@ impl FirewallRules {
             ("containers_v6", "ipv6_addr", containers(false)),
             ("trusted_v4", "ipv4_addr; flags interval", trusted(true)),
             ("trusted_v6", "ipv6_addr; flags interval", trusted(false)),
-            // Release 0.2.0 has the hosts in these.
-            ("hosts_v4", "ipv4_addr", self.trusted.as_ref().map(|_| Vec::new())),
-            ("hosts_v6", "ipv6_addr", self.trusted.as_ref().map(|_| Vec::new())),
         ];
         for (set, kind, elements) in sets {
             let _ = writeln!(script, "add set {table} {set} {{ type {kind}; }}");
@@ -100,8 +97,6 @@ impl FirewallRules {
             "iifname { \"lo\", \"docker0\" }",
             "ip saddr @trusted_v4",
             "ip6 saddr @trusted_v6",
-            "ip saddr @hosts_v4",
-            "ip6 saddr @hosts_v6",
             "ip6 saddr @containers_v6",
             "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }",
         ];

@@ -322,9 +322,8 @@ impl ProxyClient {
     /// Whether the proxy was started from another binary, usually that of an earlier version, or with other settings.
     fn is_outdated(&self, proxy: &UnixStream) -> bool {
         let Some(process) = peer_process(proxy) else { return false };
-        let arguments = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
-        let arguments = String::from_utf8_lossy(&arguments);
-        let actual: Vec<&str> = arguments.split_terminator('\0').skip_while(|it| *it != "--listen").collect();
+        let words = env::proc_files::command_line(process.pid).into_iter().skip_while(|it| it != "--listen");
+        let actual: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
         if actual != self.arguments(&self.settings.ingress) && actual != self.arguments(&self.bound_ingress())
         {
             return true;

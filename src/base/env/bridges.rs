@@ -1,7 +1,5 @@
 //! The bridges that container engines have created on this host.
 
-use std::net::Ipv4Addr;
-
 use ipnet::Ipv4Net;
 
 /// Starts the names of the networks that agents create for projects, and of their bridges.
@@ -14,7 +12,9 @@ pub fn container_bridges() -> Vec<(String, Ipv4Net)> {
 
 /// The networks that this host reaches without a router, each with the name of its interface.
 pub fn attached_networks() -> Vec<(String, Ipv4Net)> {
-    std::fs::read_to_string("/proc/net/route").unwrap_or_default().lines().filter_map(attached).collect()
+    let routes = super::proc_files::routes().into_iter();
+    let attached = routes.filter(|route| route.gateway.is_unspecified() && !route.mask.is_unspecified());
+    attached.filter_map(|it| Some((it.iface, Ipv4Net::with_netmask(it.destination, it.mask).ok()?))).collect()
 }
 
 fn is_bridge(interface: &str) -> bool {
@@ -22,13 +22,4 @@ fn is_bridge(interface: &str) -> bool {
     interface == "docker0"
         || ["br-", PROJECT_BRIDGE_PREFIX].iter().any(|it| interface.strip_prefix(it).is_some_and(is_id))
         || interface.trim_start_matches("cni-").starts_with("podman")
-}
-
-/// The network in a line of `/proc/net/route`.
-fn attached(line: &str) -> Option<(String, Ipv4Net)> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [interface, destination, "00000000", _, _, _, _, mask, ..] = fields.as_slice() else { return None };
-    let address = |hex| u32::from_str_radix(hex, 16).ok().map(|bits| Ipv4Addr::from(bits.to_ne_bytes()));
-    let network = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
-    (network.prefix_len() > 0).then(|| ((*interface).to_owned(), network))
 }

@@ -4,6 +4,7 @@
 //! clusters deterministically: with the feature `sim` the same names refer to the simulation. `tokio::time` is
 //! used directly, since the simulator controls it.
 
+#[cfg(target_os = "linux")]
 pub mod bridges;
 pub mod client_socket;
 pub mod clock;
@@ -14,6 +15,8 @@ pub mod injected_bugs;
 pub mod net;
 pub mod open_files;
 pub mod private_file;
+#[cfg(target_os = "linux")]
+pub mod proc_files;
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 pub mod process;
 #[cfg(target_os = "linux")]

@@ -3,10 +3,10 @@
 use std::ffi::CStr;
 use std::fs;
 use std::os::fd::RawFd;
-use std::path::Path;
 
-/// Socket tables of the kernel, TCP first. Source: proc_net(5).
-const SOCKET_TABLES: [&str; 4] = ["/proc/net/tcp", "/proc/net/tcp6", "/proc/net/udp", "/proc/net/udp6"];
+use procfs::net::{tcp, tcp6, udp, udp6};
+
+use super::proc_files::{all_pids, process_name, socket_inodes};
 
 /// Gives this process a name and a session of its own, and closes inherited files, so that it can outlive its
 /// parent. Must be called before the process has other threads or open files.
@@ -70,35 +70,15 @@ pub fn process_on_port(port: u16) -> Option<String> {
 
 /// The name and the id of that process.
 pub fn owner_of_port(port: u16) -> Option<(String, u32)> {
-    let inodes = SOCKET_TABLES.iter().filter_map(|table| inode_of(&fs::read_to_string(table).ok()?, port));
-    inodes.filter(|inode| *inode != 0).find_map(process_with_socket)
-}
-
-/// Inode of the first socket bound to `port`. Source: proc_net(5).
-fn inode_of(table: &str, port: u16) -> Option<u64> {
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let local = fields.get(1)?.rsplit(':').next()?;
-        let is_unconnected = fields.get(2)?.ends_with(":0000");
-        let matches = is_unconnected && u16::from_str_radix(local, 16).ok()? == port;
-        matches.then(|| fields.get(9)?.parse().ok())?
-    })
-}
-
-/// Finds a process that has the socket open. `None` if there is none, or without the permission to read its files.
-fn process_with_socket(inode: u64) -> Option<(String, u32)> {
-    let target = format!("socket:[{inode}]");
-    fs::read_dir("/proc").ok()?.filter_map(Result::ok).find_map(|entry| {
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-        let is_socket =
-            |fd: fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|link| link == Path::new(&target));
-        let mut descriptors = fs::read_dir(entry.path().join("fd")).ok()?.filter_map(Result::ok);
-        if !descriptors.any(is_socket) {
-            return None;
-        }
-        let name = fs::read_to_string(entry.path().join("comm")).ok()?;
-        Some((name.trim().to_owned(), pid))
-    })
+    let tcp = [tcp, tcp6].into_iter().flat_map(|table| table().unwrap_or_default());
+    let udp = [udp, udp6].into_iter().flat_map(|table| table().unwrap_or_default());
+    let sockets = (tcp.map(|it| (it.local_address, it.remote_address, it.inode)))
+        .chain(udp.map(|it| (it.local_address, it.remote_address, it.inode)));
+    let mut bound =
+        sockets.filter(|(local, remote, inode)| local.port() == port && remote.port() == 0 && *inode != 0);
+    let owner = |inode| all_pids().find(|pid| socket_inodes(*pid).is_ok_and(|open| open.contains(&inode)));
+    let pid = bound.find_map(|(.., inode)| owner(inode))?;
+    Some((process_name(pid)?, pid.cast_unsigned()))
 }
 
 #[cfg(test)]

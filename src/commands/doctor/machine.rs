@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::process::{LimitValue, Process};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
@@ -130,29 +131,25 @@ fn open_files(setup: &Setup, server: &str) -> Finding {
 /// The hard limit of the process that runs `server` with this settings file.
 fn limit_of_running(file: &Path, server: &str) -> Option<u64> {
     crate::commands::install::running_servers(file, server).find_map(|pid| {
-        let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
-        let values = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-        values.split_whitespace().nth(1)?.parse().ok()
+        match Process::new(pid).and_then(|process| process.limits()).ok()?.max_open_files.hard_limit {
+            LimitValue::Value(limit) => Some(limit),
+            LimitValue::Unlimited => Some(u64::MAX),
+        }
     })
 }
 
 fn cgroups() -> Finding {
     let check = Check("cgroups");
-    let mounts = match fs::read_to_string("/proc/self/mounts") {
+    let mounts = match env::proc_files::cgroup_mounts() {
         Ok(mounts) => mounts,
         Err(error) => return check.not_checked(format!("cannot read the mounts: {error}"), "mount /proc"),
     };
     let mut available = Vec::new();
-    for mount in mounts.lines() {
-        let names = match *mount.split(' ').collect::<Vec<_>>() {
-            [_, _, _, options, ..] if !options.starts_with("rw") => continue,
-            [_, _, "cgroup", options, ..] => options.replace(',', " "),
-            [_, dir, "cgroup2", ..] => {
-                fs::read_to_string(Path::new(dir).join("cgroup.controllers")).unwrap_or_default()
-            }
-            _ => continue,
-        };
-        available.extend(names.split_whitespace().map(str::to_owned));
+    for mount in mounts.into_iter().filter(|mount| mount.fs_mntops.contains_key("rw")) {
+        // Version 2 has its controllers in this file, and version 1 among the options.
+        let listed =
+            fs::read_to_string(Path::new(&mount.fs_file).join("cgroup.controllers")).unwrap_or_default();
+        available.extend(listed.split_whitespace().map(str::to_owned).chain(mount.fs_mntops.into_keys()));
     }
     let missing: Vec<&str> =
         CONTROLLERS.into_iter().filter(|name| !available.iter().any(|it| it == name)).collect();

@@ -80,8 +80,8 @@ fn addresses(setup: &Setup) -> Vec<Finding> {
 
 /// The binary may have another name.
 fn is_platformd(process_name: &str) -> bool {
-    let is_own_name = |own: String| own.trim() == process_name;
-    process_name.starts_with("platformd") || std::fs::read_to_string("/proc/self/comm").is_ok_and(is_own_name)
+    let own_name = crate::env::proc_files::process_name(std::process::id().cast_signed());
+    process_name.starts_with("platformd") || own_name.as_deref() == Some(process_name)
 }
 
 fn encryption(master: &MasterSettings) -> Finding {
@@ -127,13 +127,9 @@ fn dns(agent: &AgentSettings, is_set_up: bool) -> Finding {
     }
 }
 
-/// Source: proc_net(5). Addresses and ports are hexadecimal.
 fn is_port_53_taken_everywhere() -> bool {
-    let tables =
-        ["/proc/net/udp", "/proc/net/udp6"].map(|it| std::fs::read_to_string(it).unwrap_or_default());
-    let mut addresses =
-        tables.iter().flat_map(|table| table.lines()).filter_map(|line| line.split_whitespace().nth(1));
-    addresses.any(|address| address.trim_start_matches('0') == ":0035")
+    let mut sockets = [procfs::net::udp(), procfs::net::udp6()].into_iter().flatten().flatten();
+    sockets.any(|socket| socket.local_address.ip().is_unspecified() && socket.local_address.port() == 53)
 }
 
 fn probe(server: SocketAddr) -> io::Result<()> {

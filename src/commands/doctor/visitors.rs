@@ -95,7 +95,8 @@ pub(super) fn check_published(
 
 /// `None` unless the machine has a public IPv6 address, and listeners for all of its IPv4 addresses only.
 pub(super) fn check_ipv6(setup: &Setup) -> Option<Finding> {
-    let addresses = std::fs::read_to_string("/proc/net/if_inet6").ok().filter(|_| has_dual_stack())?;
+    let addresses =
+        crate::env::proc_files::read_text("/proc/net/if_inet6").ok().filter(|_| has_dual_stack())?;
     // These are in 2000::/3.
     addresses.lines().find(|line| line.starts_with(['2', '3']))?;
     let mut keys = Vec::new();

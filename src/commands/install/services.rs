@@ -17,7 +17,8 @@ use crate::cli::client::json::Json;
 use crate::cli::client::without_leader::LocalMaster;
 use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, exit_code};
-use crate::env::process_identity::{ProcessIdentity, all_pids};
+use crate::env::proc_files::{all_pids, command_line};
+use crate::env::process_identity::ProcessIdentity;
 use crate::protocol::AgentNotReady;
 use crate::settings::{Address, AgentSettings, MasterSettings, SettingsFile};
 
@@ -188,10 +189,9 @@ pub(in crate::commands) fn running_servers<'a>(
     server: &'a str,
 ) -> impl Iterator<Item = i32> + 'a {
     all_pids().filter(move |pid| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
-        words.windows(2).any(|pair| pair == [b"--config", file.as_os_str().as_encoded_bytes()])
-            && words.contains(&server.as_bytes())
+        let words = command_line(*pid);
+        words.windows(2).any(|pair| matches!(pair, [flag, value] if flag == "--config" && value == file))
+            && words.iter().any(|word| word == server)
     })
 }
 

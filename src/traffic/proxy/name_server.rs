@@ -127,7 +127,7 @@ impl NameServer {
         if self.networks.len() >= NETWORKS_MAX {
             return Err(ResolverFailure::Other(format!("{NETWORKS_MAX} networks are served already")));
         }
-        if has_default_route(&network, &std::fs::read_to_string("/proc/net/route").unwrap_or_default()) {
+        if env::proc_files::default_routes().any(|(_, router)| network.contains(router.into())) {
             return Err(ResolverFailure::NotPrivate);
         }
         let served = self.serve(network, inherited).map_err(|error| match error.kind() {
@@ -190,18 +190,6 @@ fn take_socket(inherited: &mut Vec<OwnedFd>, kind: SocketType, address: SocketAd
 fn is_socket(socket: &OwnedFd, kind: SocketType, address: SocketAddr) -> bool {
     sockopt::socket_type(socket) == Ok(kind)
         && getsockname(socket).and_then(SocketAddr::try_from) == Ok(address)
-}
-
-/// Whether the host's router is in the network. `routes` is the text of `/proc/net/route`.
-fn has_default_route(network: &ContainerNetwork, routes: &str) -> bool {
-    let router = |line: &str| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-        [_interface, "00000000", router, ..] => u32::from_str_radix(router, 16).ok(),
-        _ => None,
-    };
-    routes
-        .lines()
-        .filter_map(router)
-        .any(|router| network.contains(Ipv4Addr::from(router.to_ne_bytes()).into()))
 }
 
 /// Passes the requests of agents and of the next proxy on, until it is dropped.

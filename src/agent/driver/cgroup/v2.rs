@@ -8,7 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{ROUNDS_MAX, TASKS_GROUP, create_dir, v2_mount};
+use super::{TASKS_GROUP, create_dir, v2_mount};
+use platformd_base::env::proc_files::cgroup_mounts;
 
 pub(super) const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// The groups of the agent and of the tasks within a group that is delegated to the agent.
@@ -25,9 +26,9 @@ pub(super) struct Parent {
 }
 
 impl Parent {
-    /// `own` is the content of `/proc/self/cgroup`.
+    /// `own` is the group of this process, relative to `mount`.
     pub(super) fn find(mount: &Path, own: &str) -> Option<Self> {
-        let own = own_group(mount, own)?;
+        let own = mount.join(own);
         if own.ends_with(DELEGATED_AGENT_GROUP) {
             return Self::create(own.parent()?, DELEGATED_TASKS_GROUP);
         }
@@ -74,83 +75,17 @@ impl Parent {
     }
 }
 
-fn own_group(mount: &Path, own: &str) -> Option<PathBuf> {
-    own.lines().find_map(|line| line.strip_prefix("0::/")).map(|path| mount.join(path))
-}
-
 fn is_service(group: &Path) -> bool {
     group.extension().is_some_and(|extension| extension == "service")
 }
 
-fn mount() -> Option<PathBuf> {
-    v2_mount(&fs::read_to_string("/proc/self/mounts").ok()?)
-}
-
-/// `platformd move-cgroups`: moves the tasks that release 0.1.0 has put below the systemd unit of this process out of it,
-/// with their limits, so that the unit can start again. Does nothing if there are none.
-///
-/// The kernel does not move charges: memory that a task already uses does not count against its limit afterwards.
-///
-/// # Errors
-/// If a group cannot be created, filled or removed. A further call continues the work.
-pub fn move_out_of_unit() -> io::Result<()> {
-    let Some(mount) = mount() else { return Ok(()) };
-    let Some(own) = own_group(&mount, &fs::read_to_string("/proc/self/cgroup")?) else { return Ok(()) };
-    let Some(unit) = own.ancestors().find(|group| is_service(group)) else { return Ok(()) };
-    // systemd removes the parent group if it has no tasks, but may leave the controllers enabled.
-    if unit.join(TASKS_GROUP).exists() {
-        move_groups(&unit.join(TASKS_GROUP), &mount)?;
-    }
-    let has_controllers = !fs::read_to_string(unit.join(SUBTREE_CONTROL))?.trim().is_empty();
-    if has_controllers && !unit.join(DELEGATED_TASKS_GROUP).exists() {
-        fs::write(unit.join(SUBTREE_CONTROL), "-cpu -memory -pids")?;
-    }
-    Ok(())
-}
-
-fn move_groups(old_parent: &Path, mount: &Path) -> io::Result<()> {
-    let parent = Parent::create(mount, TASKS_GROUP)
-        .ok_or_else(|| io::Error::other(format!("{} is not writable", mount.display())))?;
-    for entry in fs::read_dir(old_parent)? {
-        let entry = entry?;
-        let (from, to) = (entry.path(), parent.dir.join(entry.file_name()));
-        // A task may end meanwhile, and its shim then removes the group.
-        if from.is_dir()
-            && let Err(error) = move_group(&from, &to)
-            && from.exists()
-        {
-            return Err(io::Error::new(error.kind(), format!("{}: {error}", from.display())));
-        }
-    }
-    fs::remove_dir(old_parent)
-}
-
-fn move_group(from: &Path, to: &Path) -> io::Result<()> {
-    create_dir(to)?;
-    for file in ["cpu.max", "memory.max", "pids.max"] {
-        fs::write(to.join(file), fs::read(from.join(file))?)?;
-    }
-    // That release mapped shares of 2 to 262144 linearly to weights of 1 to 10000. This takes the middle of a step.
-    let weight: u64 =
-        fs::read_to_string(from.join("cpu.weight"))?.trim().parse().map_err(io::Error::other)?;
-    let shares = 2 + (2 * weight).saturating_sub(1) * 131_071 / 9999;
-    fs::write(to.join("cpu.weight"), super::shares_to_weight(shares).to_string())?;
-    for _ in 0..ROUNDS_MAX {
-        let members = fs::read_to_string(from.join("cgroup.procs"))?;
-        if members.is_empty() {
-            break;
-        }
-        for pid in members.lines() {
-            let _may_have_ended = fs::write(to.join("cgroup.procs"), pid);
-        }
-    }
-    fs::remove_dir(from)
-}
-
-/// Where [`move_out_of_unit`] has put the group `dir` of a task, if it has moved it.
+/// Where the group `dir` of a task is, if it was moved out of the agent's unit. Release 0.1.0 has created groups there, and
+/// its tasks may still run.
 pub(super) fn moved_group(dir: &Path) -> Option<PathBuf> {
-    let was_moved = dir.ancestors().nth(2).is_some_and(is_service) && !dir.exists();
-    was_moved.then(|| Some(mount()?.join(TASKS_GROUP).join(dir.file_name()?)))?
+    if !dir.ancestors().nth(2).is_some_and(is_service) || dir.exists() {
+        return None;
+    }
+    Some(v2_mount(&cgroup_mounts().ok()?)?.join(TASKS_GROUP).join(dir.file_name()?))
 }
 
 #[cfg(test)]
@@ -164,7 +99,7 @@ mod tests {
         if !is_top_writable {
             fs::create_dir(mount.path().join(SUBTREE_CONTROL)).unwrap();
         }
-        let parent = Parent::find(mount.path(), &format!("0::/{own}\n"))?;
+        let parent = Parent::find(mount.path(), own)?;
         let has_moved = mount.path().join(own).join("agent/cgroup.procs").exists();
         Some((parent.dir.strip_prefix(mount.path()).unwrap().display().to_string(), has_moved))
     }

@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use procfs::ProcessCGroup;
 use tokio::time::{Instant, sleep};
 
 use super::POLL_INTERVAL;
-use platformd_base::env::{self, process_identity::all_pids};
+use platformd_base::env;
+use platformd_base::env::proc_files::{all_pids, cgroups};
 
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Anything shorter is a name, which could be a part of any path.
@@ -23,16 +25,15 @@ impl Freezer {
     /// Searches all processes, since the engine does not answer when this is needed.
     pub(super) async fn find(container: &str) -> Option<Self> {
         let id = Some(container.to_owned()).filter(|id| id.len() == ID_CHARS)?;
-        let of_process =
-            move |pid: i32| Self::parse(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, &id);
-        env::blocking(move || all_pids().find_map(of_process)).await
+        env::blocking(move || all_pids().find_map(|pid| Self::among(&cgroups(pid), &id))).await
     }
 
     /// A container may have cgroups of its own below the one that Docker freezes.
-    fn parse(cgroups: &str, id: &str) -> Option<Self> {
+    fn among(groups: &[ProcessCGroup], id: &str) -> Option<Self> {
         let scope = format!("docker-{id}.scope");
         let dir = |controller: &str| {
-            let (_, path) = cgroups.lines().find_map(|line| line.split_once(&format!(":{controller}:/")))?;
+            let group = groups.iter().find(|group| group.controllers.join(",") == controller)?;
+            let path = group.pathname.strip_prefix('/')?;
             let own =
                 Path::new(path).ancestors().filter(|it| it.ends_with(id) || it.ends_with(&scope)).last()?;
             Some(Path::new("/sys/fs/cgroup").join(controller).join(own))
@@ -69,12 +70,17 @@ impl Freezer {
 mod tests {
     use super::*;
 
+    fn find(text: &str, id: &str) -> Option<Freezer> {
+        let groups: procfs::ProcessCGroups = procfs::FromRead::from_read(text.as_bytes()).unwrap();
+        Freezer::among(&groups.0, id)
+    }
+
     #[test]
     fn finds_the_cgroup_that_docker_freezes() {
-        let v1 = Freezer::parse("3:cpu:/docker/ab\n2:freezer:/docker/ab\n0::/docker/ab\n", "ab");
+        let v1 = find("3:cpu:/docker/ab\n2:freezer:/docker/ab\n0::/docker/ab\n", "ab");
         assert_eq!(v1, Some(Freezer::V1("/sys/fs/cgroup/freezer/docker/ab".into())));
-        let v2 = Freezer::parse("0::/system.slice/docker-ab.scope/init.scope\n", "ab");
+        let v2 = find("0::/system.slice/docker-ab.scope/init.scope\n", "ab");
         assert_eq!(v2, Some(Freezer::V2("/sys/fs/cgroup/system.slice/docker-ab.scope".into())));
-        assert_eq!(Freezer::parse("0::/docker/abc\n", "ab"), None);
+        assert_eq!(find("0::/docker/abc\n", "ab"), None);
     }
 }
