@@ -27,6 +27,7 @@ use super::{
     process_output, process_usage,
 };
 use crate::driver::CheckExit;
+use crate::shim::leftovers::kill_failed_start;
 use crate::shim::output::OUTPUT_BYTES_MAX;
 use crate::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::shim::running::{AGENT_VARIABLE, find_shims};
@@ -93,19 +94,28 @@ impl ProcessDriver {
             let task_dir = dir.clone();
             blocking(move || prepare(&task_dir, &record)).await?;
         }
-        let shim_error = self.spawn_shim(&dir).await?;
+        let result = self.start_with_shim(&launch.task, &dir).await;
+        // A shim that refuses the start has run nothing.
+        if matches!(result, Err(DriverError::Failed(_))) {
+            env::blocking(move || kill_failed_start(&dir)).await;
+        }
+        result
+    }
+
+    async fn start_with_shim(&self, task: &TaskId, dir: &Path) -> Result<Started, DriverError> {
+        let shim_error = self.spawn_shim(dir).await?;
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            match start_result(&launch.task, &dir) {
+            match start_result(task, dir) {
                 Some(result) => return result,
                 None if !shim_error.is_empty() => {
                     return Err(DriverError::Failed(format!("cannot start the task: {shim_error}")));
                 }
                 // Another shim is starting the task, spawned by an earlier run of the agent.
-                None if is_locked(&dir) && Instant::now() < deadline => sleep(START_POLL_INTERVAL).await,
+                None if is_locked(dir) && Instant::now() < deadline => sleep(START_POLL_INTERVAL).await,
                 None => {
                     let error = "cannot start the task: its shim exited without an error message";
-                    let result = start_result(&launch.task, &dir);
+                    let result = start_result(task, dir);
                     return result.unwrap_or_else(|| Err(DriverError::Failed(error.to_owned())));
                 }
             }

@@ -66,8 +66,8 @@ pub(super) async fn check(dir: &Path, line: &str, limit: Duration) -> Result<i32
             user.as_ref().map_or(Ok(()), switch_user)
         });
     }
-    let mut child = command.spawn().map_err(failed)?;
-    let mut check = RunningCheck { process: identify(&child).map_err(failed)?, has_ended: false };
+    let (mut child, process) = spawn(&mut command).map_err(failed)?;
+    let mut check = RunningCheck { process, has_ended: false };
     let ended = tokio::time::timeout(limit, child.wait()).await;
     let status = ended.map_err(|_| DriverError::Failed(format!("health check timed out after {limit:?}")))?;
     check.has_ended = status.is_ok();
@@ -91,9 +91,16 @@ impl Drop for RunningCheck {
     }
 }
 
-fn identify(child: &Child) -> io::Result<ProcessIdentity> {
-    let process = child.id().and_then(|pid| ProcessIdentity::find(pid.cast_signed()));
-    process.ok_or_else(|| io::Error::other("cannot find its process in /proc"))
+/// Leaves no process behind if it fails. Callers must not fail afterwards.
+fn spawn(command: &mut Command) -> io::Result<(Child, ProcessIdentity)> {
+    let child = command.spawn()?;
+    let pid = child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed();
+    let Some(process) = ProcessIdentity::find(pid) else {
+        process_identity::kill(pid);
+        process_identity::signal_group(pid, Signal::KILL);
+        return Err(io::Error::other("cannot find its process in /proc"));
+    };
+    Ok((child, process))
 }
 
 fn kill_command(process: &ProcessIdentity) {
@@ -113,12 +120,12 @@ fn exit_code(status: ExitStatus) -> i32 {
 
 fn start_with_pipes(mut command: Command, has_input: bool) -> io::Result<RunningCommand> {
     command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let (mut child, process) = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     let stdout = child.stdout.take().map(|pipe| read(pipe, ExecOutput::Stdout));
     let stderr = child.stderr.take().map(|pipe| read(pipe, ExecOutput::Stderr));
     let input = child.stdin.take().map(|pipe| Box::new(pipe) as Box<_>);
     let output = stream::select_all(stdout.into_iter().chain(stderr)).boxed();
-    Ok(RunningCommand { input, output, control: Box::new(Control::new(child, None)?) })
+    Ok(RunningCommand { input, output, control: Box::new(Control::new(child, process, None)) })
 }
 
 fn start_in_terminal(
@@ -133,20 +140,20 @@ fn start_in_terminal(
     tcsetwinsize(&terminal, winsize(size))?;
     let other_end = rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
     command.stdin(other_end.try_clone()?).stdout(other_end.try_clone()?).stderr(other_end);
-    let child = command.spawn()?;
-    // Closes this process' copies of the other end. Otherwise, the output would never end.
-    drop(command);
     rustix::fs::fcntl_setfl(&terminal, OFlags::RDWR | OFlags::NONBLOCK)?;
     let input =
         has_input.then(|| pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)).transpose()?;
     let output = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    let (child, process) = spawn(&mut command)?;
+    // Closes this process' copies of the other end. Otherwise, the output would never end.
+    drop(command);
     // The kernel reports EIO when the command has closed its end.
     let is_open = |part: &io::Result<_>| !matches!(part, Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()));
     let output = read(output, ExecOutput::Stdout).take_while(move |part| std::future::ready(is_open(part)));
     Ok(RunningCommand {
         input: input.map(|input| Box::new(input) as Box<_>),
         output: output.boxed(),
-        control: Box::new(Control::new(child, Some(terminal))?),
+        control: Box::new(Control::new(child, process, Some(terminal))),
     })
 }
 
@@ -165,15 +172,14 @@ struct Control {
 }
 
 impl Control {
-    fn new(child: Child, terminal: Option<OwnedFd>) -> io::Result<Self> {
-        let process = identify(&child)?;
+    fn new(child: Child, process: ProcessIdentity, terminal: Option<OwnedFd>) -> Self {
         // Processes that the command leaves behind would keep its output open.
         let ended = process.clone();
         env::spawn(async move {
             ended.wait().await;
             ended.kill_session();
         });
-        Ok(Self { child: Mutex::new(child), process, terminal })
+        Self { child: Mutex::new(child), process, terminal }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Ends the processes that remain after the first process of a command.
+//! Ends the processes that remain after the first process of a command, or after a failed start.
 //!
 //! The process that waits for the command is a subreaper, so they become its children when their parents end.
 
@@ -7,9 +7,10 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Signal, WaitOptions, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
-use super::records;
+use super::records::{self, LaunchRecord};
+use super::running::shims_of;
 use crate::driver::cgroup::TaskCgroups;
 use platformd_base::env::process_identity::{self, ProcessIdentity};
 
@@ -42,8 +43,13 @@ pub(crate) fn wait_during_grace_period(dir: &Path, task: &ProcessIdentity) {
 
 /// Kills and reaps the task's session, its cgroups, and orphans that became children of this process.
 pub(crate) fn kill_leftovers(task: &ProcessIdentity, cgroups: &TaskCgroups) {
-    let own_pid = std::process::id().cast_signed();
     task.kill_session();
+    kill_children(cgroups);
+}
+
+/// Kills and reaps the children of this process, with their orphans, and the members of the cgroups.
+pub(super) fn kill_children(cgroups: &TaskCgroups) {
+    let own_pid = std::process::id().cast_signed();
     let mut polls = 0;
     loop {
         cgroups.kill_all();
@@ -57,5 +63,33 @@ pub(crate) fn kill_leftovers(task: &ProcessIdentity, cgroups: &TaskCgroups) {
             }
             Ok(None) | Err(_) => return,
         }
+    }
+}
+
+/// For the agent: kills all that a failed start of the task in `dir` has left, whether its shim hangs or has died.
+pub(crate) fn kill_failed_start(dir: &Path) {
+    for shim in shims_of(dir) {
+        // A stopped shim starts nothing more, and still adopts the orphans of the task.
+        let _may_have_ended = Pid::from_raw(shim).map(|shim| kill_process(shim, Signal::STOP));
+        for _ in 0..POLLS_MAX {
+            let descendants = process_identity::descendants_of(shim);
+            if descendants.is_empty() {
+                break;
+            }
+            descendants.into_iter().for_each(process_identity::kill);
+            thread::sleep(POLL_INTERVAL);
+        }
+        process_identity::kill(shim);
+    }
+    kill_unsupervised(dir);
+    if let Some(launch) = records::read::<LaunchRecord>(dir, records::LAUNCH) {
+        launch.cgroups.kill_all();
+    }
+}
+
+/// Kills the session that a shim has started in `dir` before it died.
+pub(super) fn kill_unsupervised(dir: &Path) {
+    if let Some(process) = records::read::<ProcessIdentity>(dir, records::PROCESS) {
+        process.kill_session();
     }
 }

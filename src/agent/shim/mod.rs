@@ -23,7 +23,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::fs::FlockOperation;
-use rustix::process::{Resource, Rlimit, WaitOptions, WaitStatus, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, WaitOptions, WaitStatus, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::command::run_command;
@@ -33,7 +33,7 @@ use self::records::{ExitRecord, LaunchRecord, RunRecord};
 use self::user::User;
 use crate::driver::Ended;
 use crate::driver::task_dir::SANDBOX;
-use platformd_base::env::process_identity::ProcessIdentity;
+use platformd_base::env::process_identity::{ProcessIdentity, signal_group};
 use platformd_base::env::{self, Clock, SystemClock};
 use platformd_core::domain;
 use platformd_core::domain::Timestamp;
@@ -77,6 +77,7 @@ fn run(dir: &Path) -> Result<(), String> {
     }
     let launch: LaunchRecord = records::read(dir, records::LAUNCH)
         .ok_or_else(|| format!("cannot read launch file {}", dir.join(records::LAUNCH).display()))?;
+    leftovers::kill_unsupervised(dir);
     records::reserve_exit(dir);
     match spawn(dir, &launch) {
         Ok(child) => supervise(dir, &launch, child),
@@ -109,6 +110,7 @@ fn spawn(dir: &Path, launch: &LaunchRecord) -> Result<Child, String> {
     let procs_files = launch.cgroups.open_procs_files();
     let mut procs_files = procs_files.map_err(|error| format!("cannot open the task's cgroup: {error}"))?;
     let (open_files_max, read_only) = (launch.open_files_max, launch.read_only.clone());
+    let process_file = dir.join(records::PROCESS);
     let mut command = Command::new(program);
     command.args(arguments).env_clear().envs(&launch.env).current_dir(&sandbox);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -116,6 +118,10 @@ fn spawn(dir: &Path, launch: &LaunchRecord) -> Result<Child, String> {
     unsafe {
         command.pre_exec(move || {
             rustix::process::setsid()?;
+            // Without this file, nobody would find the task if the shim died before it has written the run record.
+            if let Some(process) = ProcessIdentity::find(std::process::id().cast_signed()) {
+                let _best_effort = std::fs::write(&process_file, serde_json::to_vec(&process)?);
+            }
             reset_signals()?;
             for procs_file in &mut procs_files {
                 procs_file.write_all(b"0")?;
@@ -177,15 +183,12 @@ fn start_error(program: &str, user: Option<&str>, error: &io::Error) -> String {
 /// Waits for the end of a running task.
 fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), String> {
     let pid = child.id().cast_signed();
-    // Found even if the task has already ended: it is not reaped yet.
-    let task = ProcessIdentity::find(pid).ok_or("cannot find the task's process in /proc")?;
-    let shim = ProcessIdentity::find(std::process::id().cast_signed()).ok_or("/proc is not mounted")?;
     // Starts before the slow write of the run record, so that the first lines get accurate timestamps.
     let output_ended = copy_output(dir, &mut child, launch.output_bytes_max);
-    if let Err(error) = records::write(dir, records::RUN, &RunRecord { shim, task: task.clone() }) {
-        leftovers::kill_leftovers(&task, &launch.cgroups);
-        return Err(format!("cannot write to {}: {error}", dir.display()));
-    }
+    let task = record_run(dir, pid).inspect_err(|_| {
+        signal_group(pid, Signal::KILL);
+        leftovers::kill_children(&launch.cgroups);
+    })?;
     notify_agent();
     let oom_watch = OomWatch::start(&launch.cgroups);
     let status = wait_for_exit(pid);
@@ -197,6 +200,16 @@ fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), 
         let _timed_out = ended.recv_timeout(OUTPUT_TIMEOUT);
     }
     finish(dir, launch, true, ended(dir, status, oom_kills, at))
+}
+
+/// Has all steps of a start that can fail while the task's process exists.
+fn record_run(dir: &Path, pid: i32) -> Result<ProcessIdentity, String> {
+    // Found even if the task has already ended: it is not reaped yet.
+    let task = ProcessIdentity::find(pid).ok_or("cannot find the task's process in /proc")?;
+    let shim = ProcessIdentity::find(std::process::id().cast_signed()).ok_or("/proc is not mounted")?;
+    records::write(dir, records::RUN, &RunRecord { shim, task: task.clone() })
+        .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
+    Ok(task)
 }
 
 /// Copies output in a thread. The receiver gets a message when both pipes are closed.

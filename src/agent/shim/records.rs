@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `launch` | agent | command, environment, user, limits |
 //! | `lock` | shim | locked while the shim runs; deleted before all other files |
+//! | `process` | the task's first process | its id, written before the command runs and without a sync |
 //! | `run` | shim | ids of the shim and of the running task |
 //! | `stopping` | agent | empty; exists during the grace period of a stop |
 //! | `exit` | shim | how the task ended, or why it was not started |
@@ -28,6 +29,7 @@ use platformd_core::domain::TaskId;
 
 pub(crate) const LAUNCH: &str = "launch";
 pub(crate) const LOCK: &str = "lock";
+pub(crate) const PROCESS: &str = "process";
 pub(crate) const RUN: &str = "run";
 pub(crate) const STOPPING: &str = "stopping";
 pub(crate) const EXIT: &str = "exit";

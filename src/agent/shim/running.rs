@@ -1,4 +1,4 @@
-//! Finds running shims through `/proc`. Needed only for tasks whose directory was deleted.
+//! Finds running shims through `/proc`. Needed only for tasks whose directory was deleted, or whose start has failed.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,11 @@ pub(crate) struct RunningShim {
 /// Finds the shims of tasks in the directory `tasks`, whether or not it still contains them.
 pub(crate) fn find_shims(tasks: &Path) -> Vec<RunningShim> {
     all_pids().filter_map(|pid| find_shim(pid, tasks)).collect()
+}
+
+/// The shims of the task in `dir`, whether or not they have started it.
+pub(crate) fn shims_of(dir: &Path) -> Vec<i32> {
+    all_pids().filter(|pid| dir_of_shim(*pid).as_deref() == Some(dir)).collect()
 }
 
 /// The directory of the task, if the process is a shim.

@@ -1,5 +1,7 @@
 //! Tests of the process driver and its shim.
 
+mod starts;
+
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,7 +63,7 @@ driver_suite!(runtime());
 driver_suite!(runtime(); returns_output_while_task_runs_and_afterwards, runs_commands_beside_task);
 
 fn read(path: impl AsRef<Path>) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// False for zombies.
