@@ -16,12 +16,15 @@ use platformd_base::env::{self, SystemClock};
 use platformd_base::telemetry::Registry;
 use platformd_base::transport::{Connection, ConnectionSender, Security};
 use platformd_core::domain::{
-    AgentConditions, Attributes, ClusterId, Exit, PortBinding, PortProtocol, PortRanges, Process, Resources,
-    TaskId, TaskLaunch, TaskState, UpdateId,
+    AgentConditions, Attributes, ClusterId, Exit, Level, PortBinding, PortProtocol, PortRanges, Process,
+    Resources, TaskId, TaskLaunch, TaskState, UpdateId,
 };
-use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, Register, StatusUpdate};
+use platformd_core::protocol::{
+    Assignment, Fence, FromAgent, FromMaster, Register, StatusUpdate, protocol_version,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const PROTOCOL_MIN: u16 = protocol_version(Level::MIN);
 
 struct Master {
     listener: TcpListener,
@@ -69,8 +72,11 @@ impl Master {
 
     async fn welcome(&self) -> Session {
         let (mut connection, register) = self.accept().await;
-        let welcome =
-            FromMaster::Welcome { protocol: 1, fence: self.fence(), heartbeat_millis: self.heartbeat_millis };
+        let welcome = FromMaster::Welcome {
+            protocol: PROTOCOL_MIN,
+            fence: self.fence(),
+            heartbeat_millis: self.heartbeat_millis,
+        };
         connection.send(&welcome).await.unwrap();
         let (sender, mut receiver) = connection.split();
         let (queue, messages) = mpsc::channel(100);
@@ -445,11 +451,44 @@ async fn retries_refused_registration_with_backoff() {
     drop(connection);
     let (mut connection, repeated) = master.accept().await;
     let fence = master.fence();
-    connection.send(&FromMaster::Welcome { protocol: 1, fence, heartbeat_millis: 5000 }).await.unwrap();
+    connection
+        .send(&FromMaster::Welcome { protocol: PROTOCOL_MIN, fence, heartbeat_millis: 5000 })
+        .await
+        .unwrap();
     agent.wait_until_registered().await;
     drop(connection);
     let (_connection, after) = master.accept().await;
     assert_eq!([first.was_refused, repeated.was_refused, after.was_refused], [false, true, false]);
+    agent.shut_down().await;
+}
+
+#[tokio::test]
+async fn keeps_tasks_and_retries_while_masters_are_too_old() {
+    let (dir, machine) = (tempfile::tempdir().unwrap(), FakeMachine::new());
+    let mut master = Master::new().await;
+    let agent = an_agent(dir.path(), vec![master.address()], &machine, &DEFAULT_SETUP);
+    let mut session = master.welcome().await;
+    master.run(&mut session, "a", "serve").await;
+    session.wait_for_status("a", TaskState::Running).await;
+    session.sender.send(&FromMaster::Redirect { leader: None }).await.unwrap();
+
+    let (mut old, _) = master.accept().await;
+    let fence = Fence { term: 9, ..master.fence() };
+    let welcome = FromMaster::Welcome { protocol: PROTOCOL_MIN - 1, fence, heartbeat_millis: 5000 };
+    old.send(&welcome).await.unwrap();
+    let next = timeout(TIMEOUT, old.receive::<FromAgent>()).await.unwrap();
+    assert!(!matches!(next, Ok(Some(_))), "the agent closes the connection: {next:?}");
+
+    let (mut upgraded, register) = master.accept().await;
+    assert!(agent.view.refusal().unwrap().contains("upgrade all masters to 0.4.0"));
+    assert_eq!((register.tasks.len(), machine.running().len(), register.seen.unwrap().term), (1, 1, 1));
+    let fence = master.fence();
+    upgraded
+        .send(&FromMaster::Welcome { protocol: PROTOCOL_MIN, fence, heartbeat_millis: 5000 })
+        .await
+        .unwrap();
+    agent.wait_until_registered().await;
+    assert_eq!(agent.view.refusal(), None);
     agent.shut_down().await;
 }
 

@@ -37,12 +37,11 @@ use self::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use super::driver::{DriverError, TaskHandle};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
-    AgentConditions, AgentInfo, Evidence, Level, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
-    Timestamp, condition_message,
+    AgentConditions, AgentInfo, Evidence, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp,
+    condition_message,
 };
 use platformd_core::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, PROTOCOL_VERSION, Register, RoutesApplied,
-    protocol_version,
 };
 
 /// Interval at which unacknowledged status updates are sent again. Much longer than a commit takes.
@@ -64,8 +63,6 @@ pub(crate) struct AgentCore {
     /// Fence of the last accepted message. The simulator uses it to verify `fences`.
     last_fence: Option<Fence>,
     connection: ConnectionState,
-    /// Protocol version of the latest registration.
-    protocol: u16,
     /// Whether a master has refused this agent since its last registration.
     was_refused: bool,
     held_ports: PortRanges,
@@ -118,7 +115,6 @@ impl AgentCore {
             fences: FenceGuard::new(last_fence),
             last_fence: None,
             connection: ConnectionState::Disconnected,
-            protocol: 0,
             was_refused: false,
             held_ports: PortRanges::default(),
             conditions: AgentConditions::default(),
@@ -186,11 +182,6 @@ impl AgentCore {
         self.connection == ConnectionState::Registered
     }
 
-    /// Whether the agent is registered with a leader that knows the messages of this level.
-    pub(super) fn can_send(&self, level: Level) -> bool {
-        self.is_registered() && self.protocol >= protocol_version(level)
-    }
-
     fn handle_input(&mut self, input: Input, batch: &mut EffectBatch) {
         match input {
             Input::AgentStarted => self.resume_tasks(batch),
@@ -217,7 +208,7 @@ impl AgentCore {
                 }
                 self.routes_applied = Some(report);
             }
-            Input::ImagesChecked(report) if self.can_send(Level::V0_2) => {
+            Input::ImagesChecked(report) if self.is_registered() => {
                 batch.send(FromAgent::Images(report));
             }
             Input::ImagesChecked(_) => {}
@@ -325,10 +316,10 @@ impl AgentCore {
 
     fn on_message(&mut self, message: FromMaster, batch: &mut EffectBatch) {
         match message {
-            FromMaster::Welcome { fence, protocol, .. } => {
+            FromMaster::Welcome { fence, .. } => {
                 if self.accept_fence(&fence, batch) {
                     self.connection = ConnectionState::Registered;
-                    (self.protocol, self.was_refused) = (protocol, false);
+                    self.was_refused = false;
                     // Always sent, since the leader may still have conditions of an earlier run.
                     batch.send(FromAgent::Conditions { conditions: self.conditions.clone() });
                     self.routes_applied
@@ -382,7 +373,7 @@ impl AgentCore {
                     batch.act(Effect::ExpireImageVolumes { epoch: fence.epoch, statuses });
                 }
             }
-            FromMaster::RemoveVolumes { .. } => {} // An older leader names every volume that its state lacks.
+            FromMaster::RemoveVolumes { .. } => {} // No master that the agent registers with sends it.
             FromMaster::PullImages { fence, pull } => {
                 if self.accept_fence(&fence, batch) {
                     batch.act(Effect::PullImages(pull));

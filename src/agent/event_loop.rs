@@ -14,7 +14,7 @@ use super::core::record::TaskRecord;
 use super::core::{AgentCore, on_input};
 use super::driver::DriverError;
 use super::executors::{ExecutorRequest, Executors};
-use super::leader_connection::{self, ConnectionEvent};
+use super::leader_connection::{self, ConnectionEvent, MASTERS_TOO_OLD};
 use super::measurements::{MeasurementSources, Reporter};
 use super::operations::Operations;
 use super::storage::data_dir::AgentDataDir;
@@ -26,7 +26,7 @@ use platformd_base::env::{self, Clock};
 use platformd_base::transport::Security;
 use platformd_core::domain::image_volume::{ImageVolume, ImageVolumeUsage};
 use platformd_core::domain::{
-    AgentConditions, Level, MachineReport, PortRanges, Setting, TaskId, TaskState, Timestamp,
+    AgentConditions, MachineReport, PortRanges, Setting, TaskId, TaskState, Timestamp,
 };
 use platformd_core::protocol::{FromAgent, FromMaster, RoutesApplied};
 
@@ -188,8 +188,7 @@ impl EventLoop {
         {
             report.lacks_restic = crate::backups::find_restic().is_none();
             let was_low = self.sent_machine.as_ref().is_some_and(|sent| sent.is_low_on_memory);
-            report.is_low_on_memory =
-                self.core.can_send(Level::V0_4) && crate::host::resources::is_low_on_memory(was_low);
+            report.is_low_on_memory = crate::host::resources::is_low_on_memory(was_low);
         }
         report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
         let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
@@ -198,18 +197,17 @@ impl EventLoop {
             report.set_project_problem(&problem);
         }
         report.image_volumes = self.image_volumes();
-        if let Some(probe) = self.operations.port_probe.as_ref().filter(|_| self.core.can_send(Level::V0_4)) {
+        if let Some(probe) = &self.operations.port_probe {
             report.ports = probe.machine_ports();
         }
-        if self.core.can_send(Level::V0_3) && self.sent_machine.as_ref() != Some(&report) {
+        if self.core.is_registered() && self.sent_machine.as_ref() != Some(&report) {
             self.sent_machine = Some(report.clone());
             self.send(FromAgent::Machine(report));
         }
     }
 
     fn image_volumes(&self) -> Vec<ImageVolume> {
-        let store = self.operations.image_volumes().filter(|_| self.core.can_send(Level::V0_4));
-        store.map(|store| store.report()).unwrap_or_default()
+        self.operations.image_volumes().map(|store| store.report()).unwrap_or_default()
     }
 
     fn list_volumes(&mut self) {
@@ -297,12 +295,12 @@ impl EventLoop {
                     self.sent_machine = None;
                     self.report_machine();
                     self.list_volumes();
-                    let outbox = self.outbox.as_ref().filter(|_| self.core.can_send(Level::MEASUREMENTS));
-                    let (sources, with_machine) =
-                        (self.measurement_sources.clone(), self.core.can_send(Level::V0_4));
-                    self.reporter = outbox.map(|outbox| Reporter::start(sources, outbox, with_machine));
+                    let outbox = self.outbox.as_ref().filter(|_| self.core.is_registered());
+                    self.reporter =
+                        outbox.map(|outbox| Reporter::start(self.measurement_sources.clone(), outbox));
                 }
             }
+            ConnectionEvent::MastersTooOld => self.view.set_refusal(Some(MASTERS_TOO_OLD.to_owned())),
             ConnectionEvent::Removed(fence) => self.handle(Input::AgentRemoved(fence)).await,
             ConnectionEvent::Disconnected => {
                 self.outbox = None;

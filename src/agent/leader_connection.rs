@@ -12,7 +12,12 @@ use platformd_base::env;
 use platformd_base::transport::{
     Connection, ConnectionReceiver, ConnectionSender, Dialed, Purpose, Security,
 };
-use platformd_core::protocol::{Fence, FromAgent, FromMaster, ToRemovedAgent, can_skip_heartbeat_ack};
+use platformd_core::domain::Level;
+use platformd_core::protocol::{
+    Fence, FromAgent, FromMaster, ToRemovedAgent, can_skip_heartbeat_ack, protocol_version,
+};
+
+pub(super) const MASTERS_TOO_OLD: &str = "a master is older than 0.4.0; upgrade all masters to 0.4.0 first";
 
 /// Delay before the next master is tried. Doubles up to [`RECONNECT_DELAY_MAX`].
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -45,6 +50,8 @@ pub(super) enum ConnectionEvent {
     MessageReceived(FromMaster),
     /// See [`ToRemovedAgent::Removed`].
     Removed(Fence),
+    /// The leader offers a protocol below that of [`Level::MIN`]. None of its messages is passed on.
+    MastersTooOld,
     Disconnected,
 }
 
@@ -53,6 +60,7 @@ enum ConnectionEnd {
     Redirected(Option<String>),
     Refused(String),
     Removed(Fence),
+    MastersTooOld,
     ClosedByAgent,
     Failed(io::Error),
 }
@@ -67,6 +75,8 @@ struct LeaderConnection {
     refusals: u32,
     disconnected_since: Instant,
     is_warning_logged: bool,
+    /// Since the last registration.
+    has_logged_old_masters: bool,
     last_error: String,
 }
 
@@ -82,6 +92,7 @@ pub(super) async fn run(masters: Vec<String>, security: Security, events: mpsc::
         refusals: 0,
         disconnected_since: Instant::now(),
         is_warning_logged: false,
+        has_logged_old_masters: false,
         last_error: "no response".to_owned(),
     };
     let mut leader = None;
@@ -132,6 +143,18 @@ impl LeaderConnection {
                     "this agent was removed; run 'platformd join' with a new token, or 'platformd leave --local'"
                 );
                 let _ = self.events.send(ConnectionEvent::Removed(fence)).await;
+                sleep(self.next_refused_delay()).await;
+            }
+            ConnectionEnd::MastersTooOld => {
+                self.redirects = 0;
+                if !std::mem::replace(&mut self.has_logged_old_masters, true) {
+                    tracing::error!(
+                        master = address,
+                        reason = MASTERS_TOO_OLD,
+                        "not registered; tasks keep running"
+                    );
+                }
+                let _ = self.events.send(ConnectionEvent::MastersTooOld).await;
                 sleep(self.next_refused_delay()).await;
             }
             ConnectionEnd::ClosedByAgent => self.wait_to_reconnect("connection closed by agent").await,
@@ -204,6 +227,7 @@ impl LeaderConnection {
             Ok(heartbeat_interval) => {
                 tracing::info!(leader = address, "registered with the leader");
                 (self.failures, self.redirects, self.refusals) = (0, 0, 0);
+                self.has_logged_old_masters = false;
                 let end = session.run(heartbeat_interval).await;
                 match &end {
                     ConnectionEnd::Failed(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -258,9 +282,12 @@ impl Session {
         self.send(&registration.ok_or(ConnectionEnd::ClosedByAgent)?).await?;
         let deadline = Instant::now() + REGISTER_TIMEOUT;
         let message = receive_message(&self.events, &mut self.receiver, deadline).await?;
-        let FromMaster::Welcome { heartbeat_millis, .. } = &message else {
+        let FromMaster::Welcome { protocol, heartbeat_millis, .. } = &message else {
             return Err(ConnectionEnd::Failed(io::Error::other("unexpected response to the registration")));
         };
+        if *protocol < protocol_version(Level::MIN) {
+            return Err(ConnectionEnd::MastersTooOld);
+        }
         let (min, max) = HEARTBEAT_INTERVALS;
         let heartbeat_interval = Duration::from_millis(*heartbeat_millis).clamp(min, max);
         self.forward(message).await?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -46,16 +45,12 @@ impl Drop for Reporter {
 }
 
 impl Reporter {
-    pub(super) fn start(
-        sources: MeasurementSources,
-        outbox: &mpsc::Sender<FromAgent>,
-        with_machine: bool,
-    ) -> Self {
+    pub(super) fn start(sources: MeasurementSources, outbox: &mpsc::Sender<FromAgent>) -> Self {
         let (sender, plan) = watch::channel(MeasurementPlan::default());
         let stream = ReportStream { plan, outbox: outbox.downgrade(), was_empty: true };
         let running = env::spawn(async move {
             tokio::join!(
-                OptionFuture::from(with_machine.then(|| report_machine(&sources, stream.clone()))),
+                report_machine(&sources, stream.clone()),
                 report_usage(&sources, stream.clone()),
                 report_requests(&sources, stream.clone()),
                 report_watched_cpus(&sources, stream.clone()),

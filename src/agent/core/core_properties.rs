@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::core_tests::{a_fence, a_handle, a_launch, an_agent};
+use super::core_tests::{a_fence, a_handle, a_launch, a_welcome, an_agent};
 use super::effect::{Effect, Input, Timer};
 use super::record::TaskRecord;
 use super::{AgentCore, on_input};
@@ -244,7 +244,7 @@ impl Simulation {
         self.input(Input::Disconnected);
         self.input(Input::Connected);
         let fence = self.fence();
-        self.send(FromMaster::Welcome { protocol: 1, fence, heartbeat_millis: 1000 });
+        self.send(a_welcome(fence));
         self.reconcile();
         self.send_assignments();
     }

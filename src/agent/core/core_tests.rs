@@ -61,6 +61,10 @@ pub(crate) fn a_fence(term: u64, index: u64) -> Fence {
     Fence { cluster: ClusterId::new("c"), epoch: 1, term, index }
 }
 
+pub(crate) fn a_welcome(fence: Fence) -> FromMaster {
+    FromMaster::Welcome { protocol: super::PROTOCOL_VERSION, fence, heartbeat_millis: 1000 }
+}
+
 fn a_launch_with_health_check(task: &str, protocol: HealthProtocol, failures_max: u32) -> TaskLaunch {
     let check = HealthCheck {
         protocol,
@@ -106,8 +110,7 @@ impl TestAgent {
 
     fn register(&mut self) -> Vec<String> {
         self.input(Input::Connected);
-        let fence = a_fence(5, 1);
-        self.input(Input::MessageReceived(FromMaster::Welcome { protocol: 1, fence, heartbeat_millis: 1000 }))
+        self.input(Input::MessageReceived(a_welcome(a_fence(5, 1))))
     }
 
     fn input(&mut self, input: Input) -> Vec<String> {
@@ -558,8 +561,7 @@ fn keeps_tasks_and_latest_status_while_disconnected() {
     }
     assert_eq!(agent.saved.last().unwrap().unacknowledged.len(), 1);
     agent.check(Input::Connected, &["register 1 tasks"]);
-    let fence = a_fence(5, 200);
-    let welcome = FromMaster::Welcome { protocol: 1, fence, heartbeat_millis: 1000 };
+    let welcome = a_welcome(a_fence(5, 200));
     agent.check(
         Input::MessageReceived(welcome),
         &["conditions []", "send a.101 Running", "after 5s ResendStatuses"],

@@ -14,9 +14,7 @@ use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::record::TaskRecord;
 use super::task::Task;
-use platformd_core::domain::{
-    ExecutorLaunch, ExecutorUpdate, FileContent, Level, TaskId, TaskState, TaskStatus,
-};
+use platformd_core::domain::{ExecutorLaunch, ExecutorUpdate, FileContent, TaskId, TaskState, TaskStatus};
 use platformd_core::mesos::executor::{self, Event, EventType};
 use platformd_core::mesos::{self, Encoding, Id, Message};
 use platformd_core::protocol::FromAgent;
@@ -243,7 +241,7 @@ impl AgentCore {
         match call {
             ExecutorCall::Subscribe(subscribe) => self.on_subscribe(executor, subscribe, batch),
             ExecutorCall::Update(status) => self.on_executor_update(executor, &status, batch),
-            ExecutorCall::Message(data) if self.can_send(Level::FRAMEWORKS) => {
+            ExecutorCall::Message(data) if self.is_registered() => {
                 batch.send(FromAgent::ExecutorMessage {
                     executor: executor.clone(),
                     data: FileContent::new(&data),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::AgentCore;
 use super::effect::Effect;
 use super::effect_batch::EffectBatch;
-use platformd_core::domain::{InstanceId, Level, StoredVolume, TaskLaunch, VolumeAction};
+use platformd_core::domain::{InstanceId, StoredVolume, TaskLaunch, VolumeAction};
 use platformd_core::protocol::FromAgent;
 
 impl AgentCore {
@@ -31,10 +31,9 @@ impl AgentCore {
             })
     }
 
-    /// A leader of an older level gets no report, since it would ask to delete every volume that it does not know.
     pub(super) fn report_volumes(&mut self, volumes: Vec<StoredVolume>, batch: &mut EffectBatch) {
         let is_repeated = volumes.is_empty() && self.has_reported_no_volumes;
-        if self.can_send(Level::RECOVERY) && !is_repeated {
+        if self.is_registered() && !is_repeated {
             self.has_reported_no_volumes = volumes.is_empty();
             // Unlike `send`, `act` puts the message after the status updates of this batch.
             batch.act(Effect::Send(FromAgent::Volumes { volumes }));

@@ -127,7 +127,7 @@ impl ProjectRules {
         // Before connection tracking (-200).
         chain("project_zones", "type filter hook prerouting priority -300", zones);
         chain("project_refusals", "type filter hook input priority -10", refusals);
-        // Before the engine changes the destination (-100). Release 0.3.0 rewrites this chain, so a downgrade leaves no route.
+        // Before the engine changes the destination (-100).
         chain("project_names", "type nat hook prerouting priority -110", redirect);
         chain("project_bridges", "type filter hook forward priority -10", forward);
         if !self.keeps_closed {

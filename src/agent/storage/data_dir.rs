@@ -41,7 +41,7 @@ struct State {
     run: u64,
     #[serde(default, rename = "seen")]
     latest_fence: Option<Fence>,
-    /// Random secret that proves the identity to masters.
+    /// Random secret that proves the identity to masters. The first release has stored it under the alias.
     #[serde(default, alias = "proof")]
     identity_token: IdentityToken,
 }

@@ -31,7 +31,7 @@ pub struct MasterList {
 #[serde(untagged)]
 pub enum KeyResponse {
     Accepted(MasterList),
-    /// One more message follows. An agent before 0.4.0 cannot decode this one, and closes the connection.
+    /// One more message follows.
     Revoked {
         revoked: PublicKey,
     },

@@ -74,13 +74,13 @@ pub enum Purpose {
     /// For a command that runs in a task, or an HTTP request to an agent. The master opens the connection, but the agent is
     /// the client in the handshake.
     Exec,
-    /// From a master to the leader, with HTTP requests that it forwards instead of messages. From level 3 on.
+    /// From a master to the leader, with HTTP requests that it forwards instead of messages.
     Api,
-    /// From an agent that needs a stored image to any master. From level 6 on, like the next one.
+    /// From an agent that needs a stored image to any master.
     AgentImages,
     /// Between two masters, which copy the blobs of stored images.
     MasterImages,
-    /// From a master that fetches recent usage from the leader. From level 7 on.
+    /// From a master that fetches recent usage from the leader.
     Usage,
 }
 

@@ -27,35 +27,25 @@ fn lab() -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deploys_whole_group_and_deletes_only_with_prune() {
-    for is_old in [true, false] {
-        let master = Master::start().await;
-        master.traffic.lock().unwrap().is_old = is_old;
-        master.deploy(&lab().to_string()).await.expect(0, &[]);
-        assert_eq!(master.ids(), ["/lab/api", "/lab/inner/db", "/lab/twin"]);
-        assert_eq!(master.app("/lab/api").await["role"], "lab");
-        assert_eq!(master.api.get("/v2/groups/lab").await.json()["dependencies"], json!(["/store"]));
-        master.api.get("/v2/groups/lab/later").await.expect_status(200);
+    let master = Master::start().await;
+    master.deploy(&lab().to_string()).await.expect(0, &[]);
+    assert_eq!(master.ids(), ["/lab/api", "/lab/inner/db", "/lab/twin"]);
+    assert_eq!(master.app("/lab/api").await["role"], "lab");
+    assert_eq!(master.api.get("/v2/groups/lab").await.json()["dependencies"], json!(["/store"]));
+    master.api.get("/v2/groups/lab/later").await.expect_status(200);
 
-        let fewer = "id: /lab\ndependancies: [/db]\napps: [{id: api, cmd: sleep 1}]\n";
-        master.deploy(fewer).await.expect(0, &["<stdin>:2: unknown field", "did you mean 'dependencies'"]);
-        assert_eq!((master.ids().len(), &master.app("/lab/api").await["instances"]), (3, &json!(0)));
-        master
-            .deploy("id: /lab\ndependencies: /store\napps: []")
-            .await
-            .expect(2, &["<stdin>:2: /dependencies"]);
-        master.api.app("/laboratory", 0).await;
-        let pruned = master.run("deploy --prune --detach -", fewer).await;
-        if is_old {
-            pruned.expect(1, &["upgrade the masters"]);
-            continue;
-        }
-        pruned.expect(0, &["Deleting /lab/inner/db", "Deleting /lab/twin"]);
-        master.api.get("/v2/groups/lab/later").await.expect_status(404);
-        for without_id in ["apps: [{id: a, cmd: x}]", "groups: []"] {
-            master.run("deploy --prune -", without_id).await.expect(2, &["only groups can be pruned"]);
-        }
-        assert_eq!(master.ids(), ["/lab/api", "/laboratory"]);
+    let fewer = "id: /lab\ndependancies: [/db]\napps: [{id: api, cmd: sleep 1}]\n";
+    master.deploy(fewer).await.expect(0, &["<stdin>:2: unknown field", "did you mean 'dependencies'"]);
+    assert_eq!((master.ids().len(), &master.app("/lab/api").await["instances"]), (3, &json!(0)));
+    master.deploy("id: /lab\ndependencies: /store\napps: []").await.expect(2, &["<stdin>:2: /dependencies"]);
+    master.api.app("/laboratory", 0).await;
+    let pruned = master.run("deploy --prune --detach -", fewer).await;
+    pruned.expect(0, &["Deleting /lab/inner/db", "Deleting /lab/twin"]);
+    master.api.get("/v2/groups/lab/later").await.expect_status(404);
+    for without_id in ["apps: [{id: a, cmd: x}]", "groups: []"] {
+        master.run("deploy --prune -", without_id).await.expect(2, &["only groups can be pruned"]);
     }
+    assert_eq!(master.ids(), ["/lab/api", "/laboratory"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,25 +234,19 @@ async fn follows_many_apps_with_few_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shows_and_follows_apps_with_old_and_new_masters() {
-    for is_old in [true, false] {
-        let master = Master::start().await;
-        master.traffic.lock().unwrap().is_old = is_old;
-        let apps: Vec<Value> = (0..30).map(|number| app(&format!("/app-{number}"))).collect();
-        master.run("deploy -", &json!(apps).to_string()).await.expect(0, &["30 apps: done"]);
-        let web = "id: /web\ncmd: x\nportDefinitions: []\nupgradeStrategy: {minReadySeconds: 0}";
-        master
-            .run("deploy --timeout 0s -", web)
-            .await
-            .expect(6, &["/web: 0 of 1 instances ready", "not done"]);
-        let id = master.api.state().deployments.values().next().unwrap().id.to_string();
-        master.run("deploy --detach --force -", web).await.expect(0, &[&format!("deployment {id} started")]);
-        master.run("status web", "").await.expect(0, &["Status:       deploying"]);
-        master.api.run("/web", "a1");
-        master.api.settle();
-        master.run("wait web", "").await.expect(0, &["/web: 1 of 1 instances ready", "Done"]);
-        master.run("ps", "").await.expect(0, &["running", "stopped"]);
-    }
+async fn shows_and_follows_apps() {
+    let master = Master::start().await;
+    let apps: Vec<Value> = (0..30).map(|number| app(&format!("/app-{number}"))).collect();
+    master.run("deploy -", &json!(apps).to_string()).await.expect(0, &["30 apps: done"]);
+    let web = "id: /web\ncmd: x\nportDefinitions: []\nupgradeStrategy: {minReadySeconds: 0}";
+    master.run("deploy --timeout 0s -", web).await.expect(6, &["/web: 0 of 1 instances ready", "not done"]);
+    let id = master.api.state().deployments.values().next().unwrap().id.to_string();
+    master.run("deploy --detach --force -", web).await.expect(0, &[&format!("deployment {id} started")]);
+    master.run("status web", "").await.expect(0, &["Status:       deploying"]);
+    master.api.run("/web", "a1");
+    master.api.settle();
+    master.run("wait web", "").await.expect(0, &["/web: 1 of 1 instances ready", "Done"]);
+    master.run("ps", "").await.expect(0, &["running", "stopped"]);
 }
 
 #[test]
@@ -311,31 +295,4 @@ async fn commands_tell_a_group_from_a_missing_app() {
         .await
         .expect(2, &["--max is 2; expected 5 to"]);
     master.run("ps sho", "").await.expect(1, &["app /sho not found"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn refuses_private_ports_and_host_names_that_an_old_leader_would_ignore() {
-    for is_old in [true, false] {
-        let master = Master::start().await;
-        master.traffic.lock().unwrap().is_old = is_old;
-        master.api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::LATEST });
-        master.run("run --detach --name open --port 0 -- sleep 1", "").await.expect(0, &[]);
-        master.api.settle();
-        master.run("update open --detach --private=false --mem 64", "").await.expect(0, &[]);
-        master.api.settle();
-        let file = "id: /file\ncmd: x\nportDefinitions: [{port: 0}]\nlabels: {PLATFORMD_0_PRIVATE: 'true'}";
-        for (line, input) in [
-            ("run --detach --name private --port 0 --private -- sleep 1", ""),
-            ("update open --detach --host shop.example.com", ""),
-            ("deploy --detach -", file),
-        ] {
-            let ended = master.run(line, input).await;
-            if is_old {
-                ended.expect(1, &["upgrade the masters"])
-            } else {
-                ended.expect(0, &[])
-            };
-        }
-        assert_eq!(master.ids().len(), if is_old { 1 } else { 3 });
-    }
 }

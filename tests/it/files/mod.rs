@@ -12,9 +12,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
-use axum::response::IntoResponse as _;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -79,8 +77,6 @@ struct Traffic {
     requests: usize,
     /// Runs when the next write has arrived, before the API gets it.
     before_write: Option<Hook>,
-    /// Responds as a master without the routes that `a0f98b4` lacks.
-    is_old: bool,
 }
 
 struct Master {
@@ -98,17 +94,11 @@ impl Master {
         let router = api.router.clone().layer(from_fn(move |request: Request, next: Next| {
             let (api, traffic) = shared.clone();
             async move {
-                let (hook, is_old) = {
+                let hook = {
                     let mut traffic = traffic.lock().unwrap();
                     traffic.requests += 1;
-                    (traffic.before_write.take_if(|_| !request.method().is_safe()), traffic.is_old)
+                    traffic.before_write.take_if(|_| !request.method().is_safe())
                 };
-                if is_old
-                    && ["/v1/apps", "/v1/definitions", "/v1/progress", "/v1/versions"]
-                        .contains(&request.uri().path())
-                {
-                    return StatusCode::NOT_FOUND.into_response();
-                }
                 if let Some(hook) = hook {
                     hook(api).await;
                 }

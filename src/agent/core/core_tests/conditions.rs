@@ -15,7 +15,7 @@ fn reports_agent_conditions_on_change_and_on_registration() {
     agent.check(Input::RuntimeChecked(None), &[]);
     agent.check(pressure(), &[]);
     agent.check(Input::Connected, &["register 0 tasks"]);
-    let welcome = FromMaster::Welcome { protocol: 1, fence: a_fence(5, 200), heartbeat_millis: 1000 };
+    let welcome = a_welcome(a_fence(5, 200));
     agent.check(Input::MessageReceived(welcome), &[r#"conditions ["disk pressure"]"#]);
 }
 
