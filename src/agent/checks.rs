@@ -5,4 +5,5 @@ pub(super) mod health;
 #[cfg(all(test, not(feature = "sim")))]
 pub(super) mod health_tests;
 pub(super) mod http_probe;
+pub(super) mod open_ports;
 pub(super) mod readiness_probe;

@@ -21,6 +21,7 @@ pub(super) mod record;
 mod removal;
 pub(super) mod secret_mask;
 pub(super) mod task;
+pub(super) mod task_network;
 pub(super) mod task_reload;
 pub(super) mod task_start;
 mod volumes;
@@ -34,7 +35,7 @@ use self::fence_guard::{FenceCheck, FenceGuard};
 use self::record::TaskRecord;
 use self::task::Task;
 use self::task_start::{CONTAINERS_ONLY, is_valid_file_name};
-use super::driver::{DriverError, TaskHandle};
+use crate::driver_types::{DriverError, TaskHandle};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     AgentConditions, AgentInfo, Evidence, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp,

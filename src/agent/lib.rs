@@ -17,6 +17,7 @@ mod backups;
 mod checks;
 mod core;
 pub mod driver;
+mod driver_types;
 mod event_loop;
 mod evidence;
 #[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no executor API"))]

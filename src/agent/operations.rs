@@ -15,12 +15,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::AgentDependencies;
-use super::checks::check_target::{CheckContext, CheckTarget, TaskNetwork};
+use super::checks::check_target::{CheckContext, CheckTarget};
 use super::checks::health::{self, HealthProbe, PROBES_MAX};
+use super::checks::open_ports;
 use super::checks::readiness_probe::probe_until_ready;
 use super::core::effect::{Input, PortInUse, Timer};
-use super::core::readiness;
 use super::core::secret_mask::SecretMask;
+use super::core::task_network::TaskNetwork;
 use super::driver::image_store::ImageVolumeStore;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
@@ -429,8 +430,8 @@ impl Operations {
             let _permit = permits.acquire().await;
             let is_listening = match needs_all {
                 _ if !has_sockets => true,
-                true => readiness::is_listening(&context, &network, &ports).await,
-                false => readiness::has_open_port(&context, &network, &ports).await,
+                true => open_ports::is_listening(&context, &network, &ports).await,
+                false => open_ports::has_open_port(&context, &network, &ports).await,
             };
             Input::PortsChecked { task, is_listening }
         });

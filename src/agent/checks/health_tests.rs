@@ -8,11 +8,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::check_target::{CheckContext, CheckPort, CheckTarget, TaskNetwork};
+use super::check_target::{CheckContext, CheckTarget};
 use super::health::{HealthProbe, probe_repeatedly};
 use crate::core::core_tests::{a_handle, a_launch};
 use crate::core::effect::Input;
 use crate::core::health_evaluation::ProbeResult;
+use crate::core::task_network::{CheckPort, TaskNetwork};
 use crate::driver::TaskDriver;
 use crate::driver::fake::{FakeDriver, FakeMachine};
 use platformd_base::env;

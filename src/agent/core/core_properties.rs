@@ -11,7 +11,7 @@ use super::core_tests::{a_fence, a_handle, a_launch, a_welcome, an_agent};
 use super::effect::{Effect, Input, Timer};
 use super::record::TaskRecord;
 use super::{AgentCore, on_input};
-use crate::driver::{DriverError, Ended, Started};
+use crate::driver_types::{DriverError, Ended, Started};
 use platformd_core::domain::{Exit, TaskId, TaskState, Timestamp, UpdateId};
 use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken};
 

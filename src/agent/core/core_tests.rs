@@ -6,7 +6,7 @@ use super::effect::{Effect, Input, PortInUse, Timer};
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use super::{AgentCore, on_input};
-use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use crate::driver_types::{DriverError, Ended, Started, TaskHandle};
 use platformd_core::domain::{
     AgentId, AgentInfo, Attributes, ClusterId, Exit, HealthCheck, HealthProtocol, Incarnation, LaunchCheck,
     PortBinding, PortProtocol, PortRanges, Resources, TaskId, TaskLaunch, Timestamp, UpdateId,

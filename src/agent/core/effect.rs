@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::executors::ExecutorCall;
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
-use crate::checks::check_target::TaskNetwork;
-use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use super::task_network::TaskNetwork;
+use crate::driver_types::{DriverError, Ended, Started, TaskHandle};
 use platformd_core::domain::image_volume::ImageVolumeStatus;
 use platformd_core::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,

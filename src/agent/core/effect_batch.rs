@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::effect::{Effect, Timer};
 use super::record::TaskRecord;
 use super::task::Task;
-use crate::driver::TaskHandle;
+use crate::driver_types::TaskHandle;
 use platformd_core::domain::{ImageDigests, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp};
 use platformd_core::protocol::{Fence, FromAgent, ImageReport, StatusUpdate};
 

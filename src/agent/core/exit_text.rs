@@ -1,6 +1,6 @@
 //! Describes how a task ended.
 
-use crate::driver::Ended;
+use crate::driver_types::Ended;
 use platformd_core::domain::{Exit, Limit, Scalar, TaskLaunch};
 
 pub(crate) const HOST_REBOOTED: &str = "the host was rebooted";

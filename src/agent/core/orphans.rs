@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::AgentCore;
 use super::effect::Timer;
 use super::effect_batch::EffectBatch;
-use crate::driver::{DriverError, TaskHandle};
+use crate::driver_types::{DriverError, TaskHandle};
 use platformd_core::domain::TaskId;
 use platformd_core::protocol::{FromAgent, OrphanedTask};
 

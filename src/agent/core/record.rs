@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::executors::ExecutorProgress;
-use crate::driver::TaskHandle;
+use crate::driver_types::TaskHandle;
 use platformd_core::domain::{TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
 use platformd_core::protocol::{StatusUpdate, TaskReport};
 

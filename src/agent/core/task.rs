@@ -10,8 +10,8 @@ use super::effect_batch::{EffectBatch, next_status};
 use super::exit_text;
 use super::health_evaluation::{self, ProbeResult};
 use super::record::TaskRecord;
-use crate::checks::check_target::TaskNetwork;
-use crate::driver::{DriverError, Ended, TaskHandle};
+use super::task_network::TaskNetwork;
+use crate::driver_types::{DriverError, Ended, TaskHandle};
 use platformd_core::domain::{Exit, FailedResponse, HealthProtocol, TaskLaunch, TaskState, TaskStatus};
 
 /// Longest output of a check in the message of a task.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::task::Task;
-use crate::driver::DriverError;
+use crate::driver_types::DriverError;
 use platformd_core::domain::TaskLaunch;
 
 /// Time for a new process to install its signal handler. Without one, SIGHUP ends it.

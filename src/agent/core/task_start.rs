@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::effect::{Effect, PortInUse, Timer};
 use super::effect_batch::EffectBatch;
 use super::task::Task;
-use crate::driver::{DriverError, Started};
+use crate::driver_types::{DriverError, Started};
 use platformd_core::domain::{TaskId, TaskState};
 
 /// Time after which a start is reported as `TASK_STARTING`. Usually an image is being pulled.

@@ -8,8 +8,8 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
-use crate::checks::check_target::TaskNetwork;
 use crate::core::record::TaskRecord;
+use crate::core::task_network::TaskNetwork;
 use crate::driver::command::{CommandControl, RunningCommand};
 use crate::driver::{DriverError, TaskDriver};
 use platformd_base::env::net::TcpStream;
