@@ -137,7 +137,7 @@ impl Fetcher {
         cancelled: &CancellationToken,
     ) -> Result<(), String> {
         let hash = digest(&SHA256, artifact.uri.as_bytes());
-        let name: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(hash);
         let cached = self.cache.join(&name);
         let lock = Arc::clone(self.downloads.lock().entry(name.clone()).or_default());
         let guard = loop {

@@ -24,7 +24,7 @@ pub fn project_bridge(dir: &Path, project: &str) -> String {
     let text = [dir.as_os_str().as_encoded_bytes(), b"\0", project.as_bytes()].concat();
     let digest = ring::digest::digest(&ring::digest::SHA256, &text);
     // The name of an interface has at most 15 bytes.
-    let id: String = digest.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(digest.as_ref().get(..6).unwrap_or_default());
     format!("{PROJECT_BRIDGE_PREFIX}{id}")
 }
 

@@ -52,7 +52,7 @@ pub(super) struct TransferQuery {
 
 impl TransferQuery {
     fn record(&self, context: &Context, archive: digest::Context) {
-        let digest = archive.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let digest = hex::encode(archive.finish());
         if let Some(job) = &self.job {
             context.jobs.record(job, VolumeJobState::Done(VolumeJobOutput::Copied(digest)));
         }

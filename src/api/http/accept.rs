@@ -88,6 +88,8 @@ mod tests {
         check("text/html,application/xhtml+xml,*/*;q=0.8", Some("text/html"));
         check("text/*;q=0.3, application/json;q=0.7", Some("application/json"));
         check("text/plain;q=0, */*", Some("application/json"));
+        check("application/json; charset=utf-8", Some("application/json"));
+        check("text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2", Some("text/html"));
         check("image/png", None);
         assert_eq!(best(None, &OFFERED), Some("text/plain"));
     }

@@ -191,8 +191,7 @@ impl Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("sha256:")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write!(f, "sha256:{}", hex::encode(self.0))
     }
 }
 
@@ -202,13 +201,9 @@ impl FromStr for Fingerprint {
     /// Also accepts capitals and colons, and no prefix.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim().to_ascii_lowercase();
-        let digits = text.strip_prefix("sha256:").unwrap_or(&text).chars().filter(|digit| *digit != ':');
-        let digits: Option<Vec<u8>> = digits.map(|digit| u8::try_from(digit.to_digit(16)?).ok()).collect();
-        let digits = digits.unwrap_or_default();
-        let (pairs, rest) = digits.as_chunks::<2>();
-        let bytes: Vec<u8> = pairs.iter().map(|[high, low]| (high << 4) | low).collect();
-        let bytes = bytes.try_into().ok().filter(|_| rest.is_empty());
-        bytes
+        let digits = text.strip_prefix("sha256:").unwrap_or(&text).replace(':', "");
+        hex::FromHex::from_hex(digits)
+            .ok()
             .map(Self)
             .ok_or("expected sha256: and 64 hexadecimal digits, as 'platformd ca --fingerprint' prints")
     }

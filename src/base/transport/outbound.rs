@@ -3,12 +3,13 @@
 use std::io;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use hyper::Uri;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::rt::TokioIo;
+use tower::{ServiceExt as _, service_fn};
 use ureq::{Proxy, ProxyProtocol};
 
 use crate::env::net::TcpStream;
-
-const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// The proxy in the environment for URLs with or without TLS. It also knows the hosts of `no_proxy`.
 pub fn outbound_proxy(has_tls: bool) -> Option<Proxy> {
@@ -55,33 +56,20 @@ pub async fn connect_outbound(address: &str, has_tls: bool) -> io::Result<TcpStr
     })
 }
 
-/// Source: RFC 9110, section 9.3.6.
 async fn tunnel(proxy: &Proxy, name: &str, address: &str) -> io::Result<TcpStream> {
     if proxy.protocol() != ProxyProtocol::Http {
         return Err(io::Error::other("its URL must start with http://"));
     }
-    let authorization = proxy.username().map(|user| {
+    // Connects here, because the tunnel's own error would not show the cause.
+    let mut stream = Some(TokioIo::new(TcpStream::connect(name.to_owned()).await?));
+    let connector = service_fn(move |_: Uri| std::future::ready(stream.take().ok_or("connected twice")));
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
+    if let Some(user) = proxy.username() {
         let credentials = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
-        format!("Proxy-Authorization: Basic {credentials}\r\n")
-    });
-    let request =
-        format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{}\r\n", authorization.unwrap_or_default());
-    let mut stream = TcpStream::connect(name.to_owned()).await?;
-    stream.write_all(request.as_bytes()).await?;
-    // Byte by byte, since what follows is the server's.
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
-        head.push(stream.read_u8().await?);
+        tunnel = tunnel.with_auth(format!("Basic {credentials}").parse().map_err(io::Error::other)?);
     }
-    match String::from_utf8_lossy(&head)
-        .split_whitespace()
-        .nth(1)
-        .and_then(|status| status.parse::<u16>().ok())
-    {
-        Some(200..300) if head.len() < HEAD_BYTES_MAX => Ok(stream),
-        Some(status @ 300..) => Err(io::Error::other(format!("it answered with status {status}"))),
-        _ => Err(io::Error::other("its answer is not HTTP")),
-    }
+    let target: Uri = address.parse().map_err(io::Error::other)?;
+    tunnel.oneshot(target).await.map(TokioIo::into_inner).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -92,6 +80,28 @@ mod tests {
         proxy_of(has_tls, |name| {
             variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned())
         })
+    }
+
+    #[cfg(not(feature = "sim"))]
+    #[tokio::test]
+    async fn opens_tunnel_with_credentials_or_reports_refusal() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let listener = crate::env::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name = listener.local_addr().unwrap().to_string();
+        let proxy = proxy(true, &[("https_proxy", &format!("http://ann:word@{name}"))]).unwrap();
+        for (status, is_open) in [("200 OK", true), ("403 Forbidden", false)] {
+            let (opened, request) = tokio::join!(tunnel(&proxy, &name, "ca.example:8443"), async {
+                let (mut stream, mut request) = (listener.accept().await.unwrap().0, String::new());
+                while !request.ends_with("\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap().into());
+                }
+                stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).await.unwrap();
+                request
+            });
+            assert!(request.starts_with("CONNECT ca.example:8443 "), "{request}");
+            assert!(request.contains("Proxy-Authorization: Basic YW5uOndvcmQ=\r\n"), "{request}");
+            assert_eq!(opened.is_ok(), is_open, "{status}");
+        }
     }
 
     #[test]

@@ -36,15 +36,12 @@ impl Digest {
     }
 
     pub fn from_hex(hex: &str) -> Option<Self> {
-        let mut digest = Self([0; 32]);
-        for (at, byte) in digest.0.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(hex.get(2 * at..2 * at + 2)?, 16).ok()?;
-        }
+        let digest = Self(hex::FromHex::from_hex(hex).ok()?);
         (digest.hex() == hex).then_some(digest)
     }
 
     pub fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 }
 
