@@ -91,8 +91,7 @@ pub(super) fn duration(
     (min, max): (Duration, Duration),
 ) -> Result<Duration, BadSetting> {
     let Some(raw) = given else { return Ok(default) };
-    let parsed = if raw == "0" { Ok(Duration::ZERO) } else { parse_duration(&raw) };
-    let value = parsed.map_err(|expected| BadSetting::new(flag, raw.as_str(), expected))?;
+    let value = parse_duration(&raw).map_err(|expected| BadSetting::new(flag, raw.as_str(), expected))?;
     if value < min || value > max {
         let min = match min.subsec_millis() {
             0 => format!("{} s", min.as_secs()),

@@ -84,34 +84,50 @@ impl fmt::Display for SpecVersion {
     }
 }
 
-/// Reads `500ms`, `10s`, `2m`, `1h`, `1d` or a sum such as `1h30m`.
+/// In nanoseconds.
+const UNITS: [(&str, u128); 9] = [
+    ("ns", 1),
+    ("us", 1_000),
+    ("µs", 1_000),
+    ("μs", 1_000),
+    ("ms", 1_000_000),
+    ("s", 1_000_000_000),
+    ("m", 60_000_000_000),
+    ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
+];
+
+/// Reads Go's format, which Consul and Compose use, with days as a further unit: `500ms`, `1.5h`, `1d` or a sum such as
+/// `1h30m`. Only `0` needs no unit. The milliseconds of the result fit into a `u64`.
 ///
 /// # Errors
 /// A description of the expected format.
 pub fn parse_duration(raw: &str) -> Result<Duration, &'static str> {
-    let (mut total, mut rest) = (Some(0_u64), raw);
+    let duration = sum_of_nanos(raw.strip_prefix('+').unwrap_or(raw)).and_then(|nanos| {
+        let (millis, rest) = ((nanos / 1_000_000).try_into().ok()?, (nanos % 1_000_000).try_into().ok()?);
+        Some(Duration::from_millis(millis) + Duration::from_nanos(rest))
+    });
+    duration.ok_or("expected a number with ms, s, m, h or d, such as 10s or 1h30m")
+}
+
+fn sum_of_nanos(mut text: &str) -> Option<u128> {
+    if text == "0" {
+        return Some(0);
+    }
+    let is_digit = |it: char| it.is_ascii_digit() || it == '.';
+    let mut total = 0_u128;
     loop {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, after) = rest.split_at_checked(digits).unwrap_or_default();
-        let length = after.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let (unit, after) = after.split_at_checked(length).unwrap_or_default();
-        let millis = match unit {
-            "ms" => Some(1),
-            "s" => Some(1000),
-            "m" => Some(60_000),
-            "h" => Some(3_600_000),
-            "d" => Some(86_400_000),
-            _ => None,
-        };
-        let part = millis.zip(number.parse::<u64>().ok());
-        let part = part.and_then(|(millis, number)| number.checked_mul(millis));
-        total = total.zip(part).and_then(|(total, part)| total.checked_add(part));
-        rest = after;
-        if rest.is_empty() || total.is_none() {
-            break;
+        let (number, rest) = text.split_at_checked(text.find(|it| !is_digit(it))?)?;
+        let (unit, rest) = rest.split_at_checked(rest.find(is_digit).unwrap_or(rest.len()))?;
+        let (_, nanos) = UNITS.iter().find(|(name, _)| *name == unit)?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let amount: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        (total, text) = (total.checked_add(amount.checked_mul(*nanos)? / divisor)?, rest);
+        if text.is_empty() {
+            return Some(total);
         }
     }
-    total.map(Duration::from_millis).ok_or("expected a number with ms, s, m, h or d, such as 10s or 1h30m")
 }
 
 #[cfg(test)]
@@ -128,6 +144,16 @@ mod tests {
             "2015-04-09T12:30:00.000Z"
         );
         assert_eq!(Timestamp::parse("yesterday"), None);
+    }
+
+    #[test]
+    fn parses_durations_like_go_and_with_days() {
+        let texts = ["0", "+0s", "10s", "1h30m", "120000ms", "1.5s", ".5m", "2000us", "2d"];
+        let millis = [0, 0, 10_000, 5_400_000, 120_000, 1_500, 30_000, 2, 172_800_000];
+        assert_eq!(texts.map(parse_duration), millis.map(|it| Ok(Duration::from_millis(it))));
+        for text in ["", "5", "s", "-1s", "5M", "1.2.3s", "1s5", ".s", "1 s", "18446744073709551615s1000ms"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use crate::compose::problems::{Place, Problems};
 use crate::compose::project::{Node, Value};
+use platformd_core::domain::parse_duration;
 
 /// Minimum similarity of a suggested key, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.6;
@@ -190,48 +191,27 @@ pub(super) fn parse_flag(text: &str) -> Option<bool> {
     }
 }
 
-/// Multiplies the decimal number at the start of `text` with its unit, and returns the rest.
-fn take_amount(text: &str, unit: impl Fn(&str) -> Option<u128>) -> Option<(u128, &str)> {
-    let is_digit = |it: char| it.is_ascii_digit() || it == '.';
-    let (number, rest) = text.split_at_checked(text.find(|it| !is_digit(it)).unwrap_or(text.len()))?;
-    let (name, rest) = rest.split_at_checked(rest.find(is_digit).unwrap_or(rest.len()))?;
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    Some((format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit(name)?)? / divisor, rest))
-}
-
-/// Go's format.
-fn parse_seconds(mut text: &str) -> Option<u32> {
-    const SECOND: u128 = 1_000_000_000;
-    let unit = |name: &str| match name {
-        "ns" => Some(1),
-        "us" | "µs" => Some(1_000),
-        "ms" => Some(1_000_000),
-        "s" => Some(SECOND),
-        "m" => Some(60 * SECOND),
-        "h" => Some(3_600 * SECOND),
-        "d" => Some(86_400 * SECOND),
-        _ => None,
-    };
-    let mut nanos = 0_u128;
-    while !["", "0"].contains(&text) {
-        let (part, rest) = take_amount(text, unit)?;
-        (nanos, text) = (nanos.checked_add(part)?, rest);
+/// Rounded up. An empty text, as an unset variable leaves it, counts as 0.
+fn parse_seconds(text: &str) -> Option<u32> {
+    if text.is_empty() {
+        return Some(0);
     }
-    nanos.div_ceil(SECOND).try_into().ok()
+    parse_duration(text).ok()?.as_nanos().div_ceil(1_000_000_000).try_into().ok()
 }
 
 /// Docker's format, in which all units are powers of 1,024.
 fn parse_bytes(text: &str) -> Option<i64> {
-    let unit = |name: &str| {
-        let name = name.trim().to_ascii_lowercase();
-        let prefix = name.strip_suffix("ib").or(name.strip_suffix('b')).unwrap_or(&name);
-        Some(1 << (10 * ["", "k", "m", "g", "t"].iter().position(|it| *it == prefix)?))
-    };
-    match take_amount(text, unit) {
-        Some((bytes, "")) => bytes.try_into().ok(),
-        _ => (text == "-1").then_some(-1),
+    if text == "-1" {
+        return Some(-1);
     }
+    let digits = text.find(|it: char| !it.is_ascii_digit() && it != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at_checked(digits)?;
+    let unit = unit.trim().to_ascii_lowercase();
+    let prefix = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
+    let factor = 1_u128 << (10 * ["", "k", "m", "g", "t"].iter().position(|it| *it == prefix)?);
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor)? / divisor).try_into().ok()
 }
 
 #[cfg(test)]
