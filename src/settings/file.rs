@@ -60,11 +60,8 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    let has_cause = |it: &str| it.starts_with("```") || it.contains(text::is_invisible);
-    let advice = text.lines().nth(line - 1).is_some_and(has_cause).then(|| text::syntax_advice(text, line));
-    let message =
-        advice.is_none().then(|| describe_setting(text, line, &message)).flatten().unwrap_or(message);
-    format!("line {line}, column {column}: {message}{}", advice.unwrap_or_default())
+    let message = describe_setting(text, line, &message).unwrap_or(message);
+    format!("line {line}, column {column}: {message}")
 }
 
 /// A better message for a line that has an unknown key, or a value that must be in quotes.

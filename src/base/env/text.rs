@@ -7,9 +7,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::OnceLock;
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-
-const FENCE: &str = "remove the lines with ```, which belong to Markdown";
+const MARK: char = '\u{feff}';
 
 /// Callers add the name of the file before the message.
 #[derive(Debug, thiserror::Error)]
@@ -20,8 +18,8 @@ pub enum TextError {
     TooLarge(u64),
     #[error("line {line} is not valid {encoding}; save the file as UTF-8")]
     Encoding { line: usize, encoding: &'static str },
-    #[error("the text is UTF-32; save the file as UTF-8")]
-    Utf32,
+    #[error("the text is UTF-32, or UTF-16 without a byte order mark; save the file as UTF-8")]
+    Wide,
 }
 
 fn size(bytes: u64) -> String {
@@ -62,31 +60,19 @@ pub fn clean(bytes: &[u8]) -> Result<String, TextError> {
     Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// Decodes UTF-8 or UTF-16, and drops byte order marks at the start.
-pub fn decode(mut bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    let from_utf16 = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Utf32),
-        // Without a mark, the first character tells: it is ASCII in all our formats.
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => {
-            while let Some(rest) = bytes.strip_prefix(UTF8_MARK) {
-                bytes = rest;
-            }
-            return utf8(bytes).map(Cow::Borrowed);
-        }
-    };
-    let (units, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(units.len());
-    let invalid = |text: &str| TextError::Encoding { line: last_line(text.as_bytes()), encoding: "UTF-16" };
-    for character in char::decode_utf16(units.iter().copied().map(from_utf16)) {
-        match character {
-            Ok('\u{feff}') if text.is_empty() => {}
-            Ok(character) => text.push(character),
-            Err(_) => return Err(invalid(&text)),
-        }
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Drops the marks at the start.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    let text = if text.starts_with(MARK) { text.trim_start_matches(MARK).to_owned().into() } else { text };
+    // Such text is often valid UTF-8, and parsers would not name the cause.
+    if text.chars().take(2).any(|it| it == '\0') {
+        return Err(TextError::Wide);
     }
-    if rest.is_empty() { Ok(Cow::Owned(text)) } else { Err(invalid(&text)) }
+    if has_errors {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        return Err(TextError::Encoding { line: last_line(valid.as_bytes()), encoding: encoding.name() });
+    }
+    Ok(text)
 }
 
 /// The text as it is, with its byte order mark if it has one.
@@ -108,27 +94,22 @@ fn last_line(text: &[u8]) -> usize {
 /// Lines with their numbers, without blanks around them. Leaves out empty lines and those that start with `#`.
 pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     // Files that were joined with `cat` have byte order marks in later lines.
-    let trimmed = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    let trimmed = text.lines().map(|line| line.trim_start_matches(MARK).trim());
     (1..).zip(trimmed).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// No-break spaces and the like, which come with text that is copied from web pages.
+/// No-break spaces and the like, which come with text that is copied from web pages. Parsers take them for a part of a
+/// name or a value without any error.
 pub fn is_invisible(character: char) -> bool {
     matches!(character, '\u{a0}' | '\u{202f}' | '\u{200b}' | '\u{feff}')
 }
 
-/// Advice to append to a syntax error of YAML or TOML in this line of `text`. Empty unless it has a usual cause.
-pub fn syntax_advice(text: &str, line: usize) -> String {
-    // A name with an invisible character after it fails only in the next line.
-    let mut nearby = (1..).zip(text.lines()).skip(line.saturating_sub(2)).take_while(|(at, _)| *at <= line);
-    match (text.lines().nth(line.saturating_sub(1)), nearby.find(|(_, it)| it.contains(is_invisible))) {
-        (Some(it), _) if it.starts_with("```") => format!("; {FENCE}"),
-        (_, Some((at, _))) => format!("; line {at} has an invisible character; use plain spaces"),
-        (Some(it), _) if it.trim_start_matches(' ').starts_with('\t') => {
-            "; indent with plain spaces".to_owned()
-        }
-        (Some(it), _) if needs_quotes(it) => "; put the value in quotes".to_owned(),
-        _ => String::new(),
+/// Advice to append to a syntax error of YAML in this line of `text`. Empty unless it has a usual cause.
+pub fn syntax_advice(text: &str, line: usize) -> &'static str {
+    match text.lines().nth(line.saturating_sub(1)) {
+        Some(it) if it.trim_start_matches(' ').starts_with('\t') => "; indent with plain spaces",
+        Some(it) if needs_quotes(it) => "; put the value in quotes",
+        _ => "",
     }
 }
 
@@ -149,8 +130,6 @@ pub fn json_error(text: &str, error: &serde_json::Error) -> String {
     let cause = match found {
         Some('/' | '#') => "JSON has no comments",
         Some('\'' | '‘' | '’' | '“' | '”' | '„') => "JSON needs straight double quotes",
-        Some(found) if is_invisible(found) => "this is an invisible character, not a space",
-        Some('`') => FENCE,
         _ => return error.to_string(),
     };
     format!("{error}: {cause}")

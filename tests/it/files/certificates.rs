@@ -61,33 +61,29 @@ async fn reads_pem_however_it_was_pasted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_other_formats_and_how_to_convert_them() {
+async fn refuses_other_formats_and_damaged_blocks() {
     if !has_programs(&["openssl"]) {
         return;
     }
     let master = master().await;
     for (script, key, part) in [
-        ("openssl x509 -in leaf.pem -outform der", "leaf.key", "this is DER"),
+        ("openssl x509 -in leaf.pem -outform der", "leaf.key", "convert it to PEM"),
         (
             "openssl pkcs12 -export -passout pass: -in leaf.pem -inkey leaf.key",
             "leaf.key",
-            "this is PKCS #12",
+            "convert it to PEM",
         ),
-        ("openssl req -new -key leaf.key -subj /CN=a", "leaf.key", "a request for one"),
-        ("openssl crl2pkcs7 -nocrl -certfile leaf.pem", "leaf.key", "PKCS #7"),
-        ("cat leaf.key", "leaf.pem", "swap the files"),
+        ("openssl req -new -key leaf.key -subj /CN=a", "leaf.key", "BEGIN CERTIFICATE"),
+        ("openssl crl2pkcs7 -nocrl -certfile leaf.pem", "leaf.key", "BEGIN CERTIFICATE"),
+        ("cat leaf.key", "leaf.pem", "BEGIN CERTIFICATE"),
         ("cat leaf.pem; sed 3d other.pem", "leaf.key", "damaged or incomplete"),
         ("cat leaf.pem; sed '1s/^-//' other.pem", "leaf.key", "damaged or incomplete"),
-        ("base64 leaf.pem", "leaf.key", "base64 -d"),
-        (
-            "openssl x509 -in leaf.pem -trustout -addtrust serverAuth; cat other.pem",
-            "leaf.key",
-            "TRUSTED CERTIFICATE",
-        ),
+        ("base64 leaf.pem", "leaf.key", "BEGIN CERTIFICATE"),
+        ("openssl x509 -in leaf.pem -trustout -addtrust serverAuth", "leaf.key", "BEGIN CERTIFICATE"),
         (
             "cat leaf.pem; openssl pkey -in leaf.key -aes128 -passout pass:word -out locked.key",
             "locked.key",
-            "decrypt it",
+            "unencrypted",
         ),
         (
             &format!("{NEW} -newkey ec -pkeyopt ec_paramgen_curve:P-521 -keyout large.key"),

@@ -85,7 +85,7 @@ pub(super) fn parse(text: &str, file: &Arc<str>, events: &mut usize) -> Result<V
     for event in granit_parser::Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
             let line = error.marker().line();
-            (at(line), format!("invalid YAML: {}{}", error.info(), advice(text, line)))
+            (at(line), format!("invalid YAML: {}{}", error.info(), syntax_advice(text, line)))
         })?;
         let place = at(span.start.line());
         *events += 1;
@@ -136,13 +136,6 @@ pub(super) fn parse(text: &str, file: &Arc<str>, events: &mut usize) -> Result<V
         }
     }
     Ok(documents)
-}
-
-fn advice(text: &str, line: usize) -> String {
-    // A no-break space after a colon fails only at the next key, which may be far below.
-    let invisible = (1..=line).zip(text.lines()).filter(|(_, it)| it.contains(is_invisible)).last();
-    let advice = syntax_advice(text, line);
-    invisible.filter(|_| advice.is_empty()).map_or(advice, |(line, _)| syntax_advice(text, line))
 }
 
 fn tag_of(event: &Event) -> Result<Tag, String> {

@@ -25,7 +25,7 @@ fn reads_files_however_they_are_saved() {
     });
     assert_eq!(expected.root["services"]["web"], web);
     type Save = fn(&str) -> Vec<u8>;
-    let variants: [(&str, Save); 10] = [
+    let variants: [(&str, Save); 9] = [
         ("mark", |text| format!("\u{feff}{text}").into()),
         ("two marks", |text| format!("\u{feff}\u{feff}{text}").into()),
         ("CRLF", |text| text.replace('\n', "\r\n").into()),
@@ -35,7 +35,6 @@ fn reads_files_however_they_are_saved() {
         ("empty lines", |text| format!("\n\n{text}\n\n").into()),
         ("PowerShell", |text| utf16(&format!("\u{feff}{}", text.replace('\n', "\r\n")), u16::to_le_bytes)),
         ("UTF-16BE", |text| utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)),
-        ("UTF-16 without a mark", |text| utf16(text, u16::to_le_bytes)),
     ];
     for (variant, save) in variants {
         let fixture = Fixture::new(&FILES.map(|(name, text)| (name, save(text))));
@@ -54,11 +53,11 @@ fn warns_about_an_invisible_character_in_a_value() {
 fn names_the_cause_of_a_file_that_cannot_be_read() {
     Fixture::new(&[("compose.yaml", WEB.as_bytes()), (".env", b"A=1\nB=caf\xe9")])
         .refuses(&[".env: line 2 is not valid UTF-8; save the file as UTF-8"]);
+    Fixture::new(&[("compose.yaml", utf16(WEB, u16::to_le_bytes))])
+        .refuses(&["UTF-16 without a byte order mark"]);
     for (text, advice) in [
         (WEB.replace("    ", "\t"), "indent with plain spaces"),
         (WEB.replace("  ", "\u{a0}\u{a0}"), "plain spaces"),
-        (format!("name:\u{a0}shop\n\n\n{WEB}"), "line 1 has an invisible character"),
-        (format!("```yaml\n{WEB}```"), "belong to Markdown"),
     ] {
         let errors = Fixture::of(&text).load().errors;
         assert!(matches!(&errors[..], [only] if only.contains(advice)), "{errors:?}");
