@@ -24,7 +24,7 @@ pub fn project_bridge(dir: &Path, project: &str) -> String {
     let text = [dir.as_os_str().as_encoded_bytes(), b"\0", project.as_bytes()].concat();
     let digest = ring::digest::digest(&ring::digest::SHA256, &text);
     // The name of an interface has at most 15 bytes.
-    let id: String = digest.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(digest.as_ref().get(..6).unwrap_or_default());
     format!("{PROJECT_BRIDGE_PREFIX}{id}")
 }
 
@@ -127,7 +127,7 @@ impl ProjectRules {
         // Before connection tracking (-200).
         chain("project_zones", "type filter hook prerouting priority -300", zones);
         chain("project_refusals", "type filter hook input priority -10", refusals);
-        // Before the engine changes the destination (-100). Release 0.3.0 rewrites this chain, so a downgrade leaves no route.
+        // Before the engine changes the destination (-100).
         chain("project_names", "type nat hook prerouting priority -110", redirect);
         chain("project_bridges", "type filter hook forward priority -10", forward);
         if !self.keeps_closed {
