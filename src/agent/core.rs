@@ -36,7 +36,6 @@ use self::record::TaskRecord;
 use self::task::Task;
 use self::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use crate::driver_types::{DriverError, TaskHandle};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     AgentConditions, AgentInfo, Evidence, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp,
     condition_message,
@@ -374,7 +373,6 @@ impl AgentCore {
                     batch.act(Effect::ExpireImageVolumes { epoch: fence.epoch, statuses });
                 }
             }
-            FromMaster::RemoveVolumes { .. } => {} // No master that the agent registers with sends it.
             FromMaster::PullImages { fence, pull } => {
                 if self.accept_fence(&fence, batch) {
                     batch.act(Effect::PullImages(pull));
@@ -416,7 +414,7 @@ impl AgentCore {
         // Executors come before their tasks, and the stop of a writer before the start of the next one.
         let is_later =
             |launch: &TaskLaunch| launch.in_executor().is_some() || launch.project_mounts().next().is_some();
-        assignments.order_by_key(|it| matches!(it, Assignment::Run(launch) if is_later(launch)));
+        assignments.sort_by_key(|it| matches!(it, Assignment::Run(launch) if is_later(launch)));
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => self.run_task(*launch, batch),

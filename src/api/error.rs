@@ -160,7 +160,6 @@ impl From<AgentError> for ApiError {
             AgentError::Outdated { .. } => StatusCode::CONFLICT,
             AgentError::Unreachable { .. }
             | AgentError::MasterRefused { .. }
-            | AgentError::UserRefused { .. }
             | AgentError::Unreadable { .. } => StatusCode::BAD_GATEWAY,
             AgentError::Failed { status, .. } => *status,
         };

@@ -11,7 +11,6 @@ use tokio::runtime::Handle;
 use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::{AgentEligibility, MemberLevels};
 use crate::dispatcher::{MasterAddresses, MasterUrls, Proxies, Pulls};
-use crate::domain::Sorting as _;
 use crate::domain::{AgentId, FileContent, Level, TaskId};
 use crate::endpoints::{ClosedPort, Ingresses};
 use crate::env;
@@ -172,7 +171,7 @@ pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
         if let Some(leader) = members.iter().find(|member| member.is_leader) {
             last_leader.store(leader.node, Ordering::Relaxed);
         }
-        members.order_by_key(|member| (member.node != last_leader.load(Ordering::Relaxed), member.node));
+        members.sort_by_key(|member| (member.node != last_leader.load(Ordering::Relaxed), member.node));
         let address = |member: raft::Member| {
             let (host, port) = member.at.cluster_address.rsplit_once(':')?;
             let (_, http_port) = member.at.http.rsplit_once(':')?;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::domain::Sorting as _;
 use crate::env::{self, Clock, fs};
 use crate::keyring::{Keyring, KeyringError};
 use crate::state::{AuthorityRow, ClusterState};
@@ -58,7 +57,7 @@ impl OwnCertificate {
         let all = names.iter().map(String::as_str).chain([hostname.as_str()]).chain(LOOPBACK);
         let all = all.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         let mut names: Vec<String> = all.filter(|name| !name.is_empty() && name.is_ascii()).collect();
-        names.order();
+        names.sort();
         names.dedup();
         Self { acceptor, names, issued: None }
     }

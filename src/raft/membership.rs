@@ -21,7 +21,6 @@ use super::peer_discovery::exchange_peer_info;
 use super::types::{MasterNode, Metrics, TypeConfig};
 use platformd_base::store::MASTERS_MAX;
 use platformd_base::transport::Security;
-use platformd_core::domain::Level;
 
 // The sum of these timeouts is below the timeout of an API request. A repeated request continues the change.
 
@@ -165,15 +164,6 @@ impl Membership {
             }
         });
         join_all(queries).await.into_iter().flatten().collect()
-    }
-
-    /// The level of a master's release. Asks the master if it has not reported one yet.
-    pub async fn level_of(&self, node: u64, address: &str) -> Option<Level> {
-        if let Some(release) = self.release(node) {
-            return Some(release.level);
-        }
-        let own = self.local_node.peer_info().await;
-        exchange_peer_info(&self.security, address, &own).await.ok().map(|peer| peer.release.level)
     }
 
     /// Replaces the voter `old`, which may have failed, with `new`.

@@ -280,7 +280,6 @@ impl Agent {
                         | FromMaster::ExecutorMessage { .. }
                         | FromMaster::ImageVolumes { .. }
                         | FromMaster::RemoveImages { .. }
-                        | FromMaster::RemoveVolumes { .. }
                         | FromMaster::Refuse { .. } => {}
                     }
                 }

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value, json};
 
 use super::decode::into_map;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, HealthResult, RunSpec, TaskState, Timestamp};
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -162,7 +161,7 @@ fn running_tasks<'a>(app: &AppTasks<'a>) -> Vec<&'a TaskRow> {
         .filter_map(|instance| instance.task.as_ref())
         .filter(|task| state_name(task) == TaskState::Running.as_str())
         .collect();
-    running.order_by(|a, b| (&a.hostname, &a.ports).cmp(&(&b.hostname, &b.ports)));
+    running.sort_by(|a, b| (&a.hostname, &a.ports).cmp(&(&b.hostname, &b.ports)));
     running
 }
 

@@ -115,7 +115,9 @@ fn reads_log_entry_about_runs_and_time() {
 }
 
 fn encode_backup() -> Vec<u8> {
-    let mut cluster = TestCluster::with_agents(2);
+    let mut cluster = TestCluster::at_level(Level::INITIAL);
+    cluster.register("a1");
+    cluster.register("a2");
     cluster.record(vec![
         Command::InitializeCluster { cluster: ClusterId::new("golden"), epoch: 1 },
         Command::RaiseLevel { level: Level::RECOVERY },

@@ -1,6 +1,7 @@
 //! Checks the architecture and conventions of the repository: module dependencies, pure modules, file sizes,
 //! links and documentation.
 
+mod agent_layers;
 mod apply_reach;
 mod calls;
 mod crate_layers;
@@ -282,7 +283,6 @@ const UNTYPED_JSON: &[&str] = &[
     "src/cli/commands/kv/import.rs",
     "src/cli/commands/run.rs",
     "src/cli/commands/update.rs",
-    "src/cli/commands/deploy/old_masters.rs",
 ];
 
 const LINES_MAX: usize = 600;

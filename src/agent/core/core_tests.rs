@@ -248,7 +248,6 @@ fn describe(effect: &Effect) -> String {
         Effect::PullImages(pull) => format!("pull for {}", pull.task),
         Effect::ListVolumes => "list volumes".to_owned(),
         Effect::ChangeVolumes(actions) => format!("change volumes {actions:?}"),
-        Effect::Send(FromAgent::UnusedVolumes { instances }) => format!("unused volumes {instances:?}"),
         Effect::Send(FromAgent::Volumes { volumes }) => format!("volumes {volumes:?}"),
         Effect::StartHealthChecks { task, checks, is_new_task, .. } => {
             format!(

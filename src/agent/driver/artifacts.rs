@@ -18,7 +18,6 @@ use super::download::{self, CANCEL_INTERVAL, STOPPED};
 use super::task_dir::{self, create_parents, create_task_dir, resolve_in_sandbox, task_dir};
 use crate::shim::user::User;
 use platformd_base::env::{self, Clock as _, SystemClock};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::artifact::is_archive;
 use platformd_core::domain::{Artifact, TaskLaunch};
 
@@ -275,7 +274,7 @@ fn evict(cache: &Path, bytes_max: u64) {
         })
         .filter(|(_, _, path)| path.extension().is_none())
         .collect();
-    files.order();
+    files.sort();
     let mut total: u64 = files.iter().map(|(_, size, _)| size).sum();
     for (_, size, path) in files {
         if total <= bytes_max {

@@ -17,7 +17,6 @@ use tokio::time::timeout;
 use super::task_dir::task_dir;
 use super::{OutputLine, OutputRange, OutputStream};
 use platformd_base::env;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{TaskId, Timestamp};
 
 /// Number of most recent tasks per app whose output never expires, and is deleted last when a limit is exceeded.
@@ -122,7 +121,7 @@ impl KeptOutput {
                 lines.get_or_insert_with(Vec::new).extend(decode(&text));
             }
         }
-        lines.iter_mut().for_each(|lines| lines.order_by_key(|line| line.at));
+        lines.iter_mut().for_each(|lines| lines.sort_by_key(|line| line.at));
         Ok(lines)
     }
 
@@ -161,7 +160,7 @@ impl KeptOutput {
                 files.push((Reverse(metadata.modified()?), entry.path(), disk_bytes(&metadata)));
             }
         }
-        files.order();
+        files.sort();
         let (mut latest, mut others, mut by_app) = (Vec::new(), Vec::new(), BTreeMap::<String, usize>::new());
         for file in files {
             let of_app = by_app.entry(app_part(&file.1)).or_default();

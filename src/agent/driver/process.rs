@@ -33,7 +33,6 @@ use crate::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::shim::running::{AGENT_VARIABLE, find_shims};
 use platformd_base::env;
 use platformd_base::env::process_identity;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{self, AgentId, CheckCommand, Process, TaskId, TaskLaunch, Timestamp};
 use platformd_core::protocol::ExecRequest;
 
@@ -481,6 +480,6 @@ fn list(tasks: &Path, agent: &AgentId) -> Result<Vec<TaskHandle>, DriverError> {
             found.push(TaskHandle { previous_agent, ..handle(&shim.task, Some(&shim.run)) });
         }
     }
-    found.order_by(|a, b| a.task.cmp(&b.task));
+    found.sort_by(|a, b| a.task.cmp(&b.task));
     Ok(found)
 }

@@ -17,7 +17,6 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 use super::task_dir::{self, PRIVATE, walk};
 use super::volume_attributes::{self, Attributes};
 use platformd_base::env::fs::{free_bytes, sync_dir};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::validate::project::{DIRECTORY_RULE, is_directory_name};
 use platformd_core::domain::{VOLUME_PATHS_MAX, format_size};
 
@@ -249,7 +248,7 @@ fn unpack(root: &Path, input: &mut dyn Read, layout: Layout) -> io::Result<()> {
         )));
     }
     // Children first, since a mode may forbid access to them.
-    directories.order_by(|a, b| b.path.cmp(&a.path));
+    directories.sort_by(|a, b| b.path.cmp(&a.path));
     for Directory { path, mode, owner: (user, group), attributes } in directories {
         volume_attributes::write(&path, &attributes)?;
         if is_root {

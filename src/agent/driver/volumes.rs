@@ -12,7 +12,6 @@ use super::secret_archive;
 use super::secrets::{self, SECRETS};
 use super::task_dir::{PRIVATE, create_parents, create_task_dir, walk};
 use crate::shim::user::User;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::container::seed::Seed;
 use platformd_core::domain::{
     HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
@@ -199,7 +198,7 @@ impl VolumeDirs {
             io::Result::Ok(())
         };
         let is_incomplete = visit_all().is_err();
-        paths.order();
+        paths.sort();
         paths.truncate(VOLUME_PATHS_MAX);
         VolumeContent { paths, bytes: bytes.get().max(is_incomplete.into()) }
     }

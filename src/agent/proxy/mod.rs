@@ -49,7 +49,6 @@ use platformd_base::env;
 use platformd_base::env::process_identity::{self, ProcessIdentity};
 use platformd_base::telemetry::{SampledHistogram, Samples, metrics};
 use platformd_base::transport::Connection;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::machine_ports::ReservedAddresses;
 use platformd_core::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
 use platformd_core::protocol::{
@@ -237,7 +236,7 @@ impl ProxyClient {
         change(&mut table);
         let mut report = table.report();
         report.busy.extend(self.firewall.busy_tasks());
-        report.busy.order();
+        report.busy.sort();
         report.busy.dedup();
         self.report.send_if_modified(|current| {
             let is_changed = *current != report;

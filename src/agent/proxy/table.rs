@@ -6,7 +6,6 @@ use super::ingress::IngressState;
 use super::project_rules::ProjectPorts;
 use super::project_state::ProjectState;
 use crate::IngressSettings;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::machine_ports::{PortOwner, ReservedAddresses};
 use platformd_core::domain::{AgentId, AppId, PortRanges, TaskId, is_in_ingress_group};
 use platformd_core::protocol::{
@@ -320,7 +319,7 @@ impl RouteTable {
         }));
         let too_new = self.services.keys().filter(|port| self.is_too_new(**port));
         report.closed_ports.extend(too_new.map(|port| closed(*port, OUTDATED_REASON)));
-        report.closed_ports.order_by_key(|port| port.service_port);
+        report.closed_ports.sort_by_key(|port| port.service_port);
         report
     }
 }

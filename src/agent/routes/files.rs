@@ -12,7 +12,6 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use serde::Serialize;
 
 use platformd_base::env;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::Timestamp;
 
 /// Maximum number of entries in a directory listing.
@@ -98,7 +97,7 @@ fn list(directory: &File) -> io::Result<Vec<Entry>> {
             modified_at: Timestamp::from_millis(stat.st_mtime.saturating_mul(1000)).to_string(),
         });
     }
-    entries.order_by(|a, b| a.name.cmp(&b.name));
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)
 }
 

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use super::checksummed_file;
 use crate::core::record::TaskRecord;
 use platformd_base::env::fs;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::TaskId;
 
 const DIRECTORY: &str = "checkpoints";
@@ -36,7 +35,7 @@ impl Checkpoints {
         for entry in fs::read_dir(&directory)? {
             files.push(entry?.path());
         }
-        files.order();
+        files.sort();
         let is_record = |file: &&PathBuf| file.to_string_lossy().ends_with(SUFFIX);
         let records = files.iter().filter(is_record).filter_map(|file| read_record(file)).collect();
         Ok((Self { directory, reserve: data_dir.join(RESERVE_FILE) }, records))

@@ -15,7 +15,6 @@ use crate::access::Admitted;
 use crate::context::Context;
 use crate::extract::Query;
 use platformd_base::store::View;
-use platformd_core::domain::Sorting as _;
 use platformd_core::endpoints::Catalog;
 use platformd_core::protocol::EndpointStatus;
 use platformd_core::state::ClusterState;
@@ -229,7 +228,7 @@ pub(super) async fn peers(
         false => format!("{}:{}", master.host, master.port),
     };
     let mut peers: Vec<String> = catalog.masters().iter().map(address).collect();
-    peers.order();
+    peers.sort();
     Ok(json_response(&query, &peers))
 }
 

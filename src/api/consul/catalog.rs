@@ -16,7 +16,6 @@ use crate::context::Context;
 use crate::http::headers::JSON;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::domain::Scope;
-use platformd_core::domain::Sorting as _;
 use platformd_core::endpoints::{Catalog, SharedCatalog};
 use platformd_core::state::ClusterState;
 
@@ -77,7 +76,7 @@ fn service_index(name: &str) -> impl Fn(&Catalog) -> u64 {
 pub(super) async fn datacenters(State(context): State<Context>) -> Response {
     let mut linked = context.links.describe(&context.service, context.now());
     let distance = |link: &DatacenterInfo| link.round_trip_millis.unwrap_or(f64::INFINITY);
-    linked.order_by(|a, b| distance(a).total_cmp(&distance(b)));
+    linked.sort_by(|a, b| distance(a).total_cmp(&distance(b)));
     let own = context.store().snapshot().datacenters.name().to_string();
     let names: Vec<String> = std::iter::once(own).chain(linked.into_iter().map(|link| link.name)).collect();
     ([(header::CONTENT_TYPE, JSON)], json!(names).to_string()).into_response()

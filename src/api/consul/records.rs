@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, DatacenterName, dns_label};
 use platformd_core::endpoints::{Catalog, CatalogApp, ServiceEndpoint};
 use platformd_core::protocol::{EndpointStatus, MasterAddress, Node};
@@ -124,7 +123,7 @@ pub(super) fn nodes(catalog: &Catalog, state: &ClusterState) -> Vec<NodeRecord> 
     let masters = catalog.masters().iter().map(|master| NodeRecord::of_master(master, catalog, state));
     let mut nodes: Vec<NodeRecord> =
         catalog.nodes().map(|node| NodeRecord::of(node, catalog, state)).chain(masters).collect();
-    nodes.order_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     nodes.dedup_by(|a, b| a.id == b.id);
     nodes
 }
@@ -272,7 +271,7 @@ fn master_service_id(node: u64) -> String {
 }
 
 fn sorted(mut records: Vec<ServiceRecord>) -> Vec<ServiceRecord> {
-    records.order_by(|a, b| (&a.node.name, &a.id).cmp(&(&b.node.name, &b.id)));
+    records.sort_by(|a, b| (&a.node.name, &a.id).cmp(&(&b.node.name, &b.id)));
     records
 }
 
@@ -300,7 +299,7 @@ pub(super) fn services_on(node: &str, catalog: &Catalog, state: &ClusterState) -
     if catalog.is_imported() {
         apps.extend(catalog.app_ids());
     }
-    apps.order();
+    apps.sort();
     apps.dedup();
     let endpoints = apps.into_iter().flat_map(|app| catalog.app(app)).flat_map(CatalogApp::endpoints);
     let own = endpoints.filter(|endpoint| agents.contains(&&endpoint.instance.agent));

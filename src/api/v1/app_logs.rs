@@ -26,7 +26,6 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::headers::warn;
 use crate::route::Resource;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
 use platformd_core::state::ClusterState;
 
@@ -152,7 +151,7 @@ fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<Tas
     let has_started = |state| !matches!(state, TaskState::Staging | TaskState::Starting);
     let tasks = rows.filter_map(|row| row.task.as_ref());
     let mut tasks: Vec<_> = tasks.filter(|task| has_started(task.status.state)).collect();
-    tasks.order_by_key(|task| (task.staged_at, task.id.clone()));
+    tasks.sort_by_key(|task| (task.staged_at, task.id.clone()));
     tasks.into_iter().map(|task| task.id.clone()).collect()
 }
 

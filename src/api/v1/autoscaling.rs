@@ -86,7 +86,7 @@ fn describe(context: &Context, state: &ClusterState, app: &AppId) -> Option<Auto
         AutoscaleState::Deploying => "waits for the end of a deployment",
         AutoscaleState::Stopped => "the app is stopped",
         AutoscaleState::ScaledByUser => "a user has lowered the number; it rises after the cooldown",
-        AutoscaleState::Unsupported => policy.conflict(spec, state.level()).unwrap_or_default(),
+        AutoscaleState::Unsupported => policy.conflict(spec).unwrap_or_default(),
     };
     Some(AutoscaledApp {
         app: app.to_string(),

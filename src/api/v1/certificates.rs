@@ -15,7 +15,6 @@ use platformd_core::api_types::certificates::{
     CertificateList, CertificateReasonKind, CertificateRequest, CertificateResult, CertificateSourceKind,
     HostCertificateInfo, OwnCertificateInfo,
 };
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::Timestamp;
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{
@@ -39,7 +38,7 @@ pub(super) async fn list(
         let apps =
             visible.apps.iter().map(|(id, _)| id).filter(|id| app.as_ref().is_none_or(|app| app == *id));
         let mut hosts = host_statuses(&state, apps, now);
-        hosts.order_by_key(|status| !status.needs_attention());
+        hosts.sort_by_key(|status| !status.needs_attention());
         let hosts_omitted = hosts.len().saturating_sub(HOSTS_MAX);
         // Certificates belong to no scope.
         let own = state.certificates.own.iter().filter(|_| caller.access.scope.is_none() && app.is_none());

@@ -159,7 +159,7 @@ impl Extras {
         }
         for (path, app, policy) in &self.policies {
             let stored = state.apps.get(app).and_then(|row| row.autoscaling);
-            let policy = policy.replacing(stored, state.level());
+            let policy = policy.replacing(stored);
             if let Err(error) = context.service.check_autoscaling(caller, state, app, policy, &planned) {
                 violations.push(Violation::new(path, error.to_string()));
                 continue;

@@ -28,9 +28,6 @@ pub(crate) async fn start(
     } else {
         decode_json(&bytes, |body| serde_json::from_value(body).map_err(invalid)).await?
     };
-    if request.move_volumes {
-        context.service.state_for_volume_jobs().await?;
-    }
     let agent = context.service.drain_agent(&caller, &name, request.deadline_seconds).await?;
     if request.move_volumes {
         context.service.drain_volumes(&caller, agent.clone()).await?;

@@ -13,7 +13,6 @@ use platformd_core::api_types::frameworks::{
     Amounts, Executor, Framework, FrameworkDetails, FrameworkExplanation, FrameworkList, FrameworkStatus,
     FrameworkTask,
 };
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::framework::TaskUpdate;
 use platformd_core::domain::{AgentId, FrameworkId, Resources};
 use platformd_core::state::ClusterState;
@@ -28,7 +27,7 @@ pub(crate) async fn list(State(context): State<Context>) -> Result<Json<Framewor
     let view = context.read(/* stale */ false).await?;
     let summaries = Summaries::new(&context, &view);
     let mut rows: Vec<&FrameworkRow> = view.frameworks.rows.values().map(|row| &**row).collect();
-    rows.order_by_key(|row| (row.removed.is_some(), &row.info.name, row.subscribed_at));
+    rows.sort_by_key(|row| (row.removed.is_some(), &row.info.name, row.subscribed_at));
     Ok(Json(FrameworkList { frameworks: rows.into_iter().map(|row| summaries.of(row)).collect() }))
 }
 

@@ -17,7 +17,6 @@ use crate::wire::rollout::status_and_reason;
 use platformd_base::env::blocking;
 use platformd_core::api_types::deployments::DeploymentStatus;
 use platformd_core::api_types::projects::ReleaseInfo;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::{AppId, Scalar, Timestamp};
 use platformd_core::state::{AppChangeRecord, ClusterState, DeploymentRow};
@@ -87,7 +86,7 @@ fn last_hour(measurements: &Measurements, apps: &[Option<&AppId>], to: Timestamp
 fn releases(state: &ClusterState, is_shown: impl Fn(&AppId) -> bool, from: Timestamp) -> Vec<ReleaseInfo> {
     let mut found: Vec<_> =
         state.all_releases().filter(|(_, it)| it.at >= from && it.changed.iter().any(&is_shown)).collect();
-    found.order_by_key(|(_, release)| release.at);
+    found.sort_by_key(|(_, release)| release.at);
     let latest = found.iter().skip(found.len().saturating_sub(DEPLOYMENTS_MAX));
     latest.map(|(project, release)| release_info(state, project, release)).collect()
 }
@@ -119,7 +118,7 @@ fn deployments_json(state: &ClusterState, is_shown: impl Fn(&AppId) -> bool, fro
         .flat_map(|(row, status)| row.changes.iter().map(move |change| (row, change, status)))
         .filter(|(_, change, _)| is_shown(&change.app))
         .collect();
-    changes.order_by_key(|(row, ..)| row.version);
+    changes.sort_by_key(|(row, ..)| row.version);
     let latest = changes.iter().skip(changes.len().saturating_sub(DEPLOYMENTS_MAX));
     latest
         .map(|(row, change, status)| {

@@ -18,7 +18,6 @@ use crate::wire::join::{
 };
 use platformd_base::store::{MASTERS_MAX, Master};
 use platformd_base::transport::{Fingerprint, MasterList, random_text};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::agent_limits::NAME_BYTES_MAX;
 use platformd_core::state::joins::{JoinRole, JoiningMachine};
 use platformd_master::service::{JOIN_TOKEN_TTL, secret_digest};
@@ -71,7 +70,7 @@ pub(crate) async fn list_tokens(
 ) -> Result<Json<JoinTokenList>, ApiError> {
     let (view, now) = (context.read(query.is_stale()).await?, context.now());
     let mut rows: Vec<_> = view.joins.tokens().values().filter(|row| now < row.expires_at).collect();
-    rows.order_by_key(|row| row.created_at);
+    rows.sort_by_key(|row| row.created_at);
     Ok(Json(JoinTokenList { join_tokens: rows.into_iter().map(|row| JoinTokenInfo::from(&**row)).collect() }))
 }
 

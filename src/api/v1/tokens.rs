@@ -18,7 +18,6 @@ use platformd_core::api_types::access::{
     Identity, IdentityKind, NewToken, TokenInfo, TokenList, TokenRequest,
 };
 use platformd_core::domain::Access;
-use platformd_core::domain::Sorting as _;
 
 pub(super) async fn whoami(
     State(context): State<Context>,
@@ -46,7 +45,7 @@ pub(super) async fn whoami(
 pub(super) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, now) = (context.read(query.is_stale()).await?, context.now());
     let mut tokens: Vec<TokenInfo> = view.tokens.values().map(|row| TokenInfo::of(row, now)).collect();
-    tokens.order_by(|a, b| a.name.cmp(&b.name));
+    tokens.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Json(TokenList { tokens }).into_response())
 }
 

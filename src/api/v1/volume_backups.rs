@@ -71,7 +71,7 @@ async fn survey(
 }
 
 pub(super) async fn list_apps(State(context): State<Context>) -> Result<Json<BackedUpApps>, ApiError> {
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     let survey = survey(&context, &state, context.service.backup_store(&state)?).await?;
     Ok(Json(BackedUpApps { apps: survey.apps.into_iter().collect() }))
 }
@@ -114,7 +114,7 @@ pub(super) async fn set_target(
         &bytes,
         "an object with url, password, env, schedule, timezone, keep, verify, readOnly and adopt",
     )?;
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     let (policy, mut store) = context.service.plan_backup_target(&state, request, context.now())?;
     caller.note_object(policy.url.as_str());
     let agents = state.store_agents();
@@ -242,7 +242,7 @@ pub(super) async fn start(
 
 /// Asks the repository, so the app need not exist.
 pub(super) async fn list(State(context): State<Context>, query: Query) -> Result<Json<BackupList>, ApiError> {
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     context.service.backup_store(&state)?;
     let app = parse_app(query.get("app").ok_or_else(|| bad_request("The parameter 'app' is missing"))?)?;
     let agent = reading_agent(&context, &state)?;
@@ -277,7 +277,7 @@ pub(super) async fn start_restore(
     if !is_id && backup != LATEST_BACKUP {
         return Err(bad_request("Invalid backup; expected an id from 'platformd volumes backups'"));
     }
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     let store = context.service.backup_store(&state)?;
     let app = volume_owner(&state, parse_app(&request.app)?);
     caller.note_object(app.as_str());

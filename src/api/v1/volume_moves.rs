@@ -39,7 +39,7 @@ pub(super) async fn start(
 ) -> Result<Json<MoveInfo>, ApiError> {
     let request: MoveRequest = decode(&bytes)?;
     let refused = |why: String| ApiError::new(StatusCode::CONFLICT, format!("Cannot move '{name}': {why}"));
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     let row = plan_requested_move(&state, &name, &request)?;
     let row = VolumeMove { bytes: context.agents().check_space(&row).await.map_err(refused)?, ..row };
     if query.flag("dryRun", false) {
@@ -66,7 +66,7 @@ pub(super) async fn cancel(
     Path(name): Path<String>,
     Admitted(caller): Admitted,
 ) -> Result<Json<MoveInfo>, ApiError> {
-    let state = context.service.state_for_volume_jobs().await?;
+    let state = context.store().consistent_snapshot().await?;
     let row = find(&state, &name)?;
     let change = MoveChange::Fail {
         volume: row.volume.clone(),

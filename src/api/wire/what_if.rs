@@ -60,7 +60,7 @@ impl AddRequest {
             ports: PortRanges::new([PORTS]),
         };
         let attributes = self.attributes.into_iter().map(|(name, text)| (name, AttributeValue::parse(&text)));
-        Ok(AddedAgents { count: self.count, resources, attributes: attributes.collect(), has_docker: true })
+        Ok(AddedAgents { count: self.count, resources, attributes: attributes.collect() })
     }
 }
 

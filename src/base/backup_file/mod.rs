@@ -39,16 +39,12 @@ const START_BYTES: u64 = 512;
 /// A backup is held in memory. One of a million instances is far smaller than this.
 pub const BACKUP_BYTES_MAX: u64 = 2 << 30;
 
-/// The level of 0.2.0, the first release with backups.
-const OLDEST_CLIENT_LEVEL: Level = Level(5);
-
 #[derive(Serialize, Deserialize)]
 pub struct Header {
     pub created_at: Timestamp,
     /// Version of the release that wrote the backup.
     pub version: String,
-    /// The clients of 0.2.0 and 0.3.0 discard a download in which this is above their own level, so it is at most
-    /// [`OLDEST_CLIENT_LEVEL`]. Those releases still refuse to restore a newer state, because its snapshot has a level, too.
+    /// 0.4.0 requires this field, and writes at most 5 into it.
     level: Level,
     /// Missing in the backups of 0.2.0 and 0.3.0, which have the level of the state in `level`.
     #[serde(default)]
@@ -57,8 +53,7 @@ pub struct Header {
 
 impl Header {
     pub fn new(created_at: Timestamp, version: String, state_level: Level) -> Self {
-        let level = state_level.min(OLDEST_CLIENT_LEVEL);
-        Self { created_at, version, level, state_level: Some(state_level) }
+        Self { created_at, version, level: state_level, state_level: Some(state_level) }
     }
 }
 
@@ -244,19 +239,6 @@ mod tests {
             assert_eq!(check(&bytes), Ok(()));
             let too_new = FormatError::TooNew(format!("9.0.0 wrote it at level {NEWER}"));
             assert_eq!(open(&bytes).err(), Some(too_new));
-        }
-    }
-
-    #[test]
-    fn header_has_level_that_earlier_clients_accept() {
-        /// The header of 0.2.0 and 0.3.0.
-        #[derive(Deserialize)]
-        struct EarlierHeader {
-            level: Level,
-        }
-        for (level, expected) in [(Level(2), Level(2)), (Level::V0_3, Level(5)), (Level::LATEST, Level(5))] {
-            let header: EarlierHeader = codec::decode("header", &codec::encode(&a_header(level))).unwrap();
-            assert_eq!(header.level, expected);
         }
     }
 }

@@ -18,7 +18,6 @@ use crate::output::explain::{format_explanation, format_job_explanation};
 use crate::output::print;
 use crate::{ExitError, apps, exit_code};
 use platformd_core::api_types::what_if::CancelledMoves;
-use platformd_core::domain::Sorting as _;
 
 /// Maximum number of a group's apps that `explain` covers.
 const EXPLAINED_APPS_MAX: usize = 20;
@@ -89,7 +88,7 @@ async fn explain_app(master: &MasterClient, name: &str) -> Result<String, ExitEr
         Named::Group(group) => group,
     };
     let mut members: Vec<_> = group.members.iter().collect();
-    members.order_by_key(|(id, it)| (urgency(it.summary.status), id));
+    members.sort_by_key(|(id, it)| (urgency(it.summary.status), id));
     let mut text = format_heading(&group, "Instances:     ".len());
     for (id, it) in members.iter().take(EXPLAINED_APPS_MAX) {
         text.push('\n');

@@ -30,7 +30,6 @@ use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
 use platformd_core::api_types::error::ErrorCode;
 use platformd_core::api_types::progress::DETAILED_MAX;
 use platformd_core::domain::AppId;
-use platformd_core::domain::Sorting as _;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct DeployFlags {
@@ -191,7 +190,7 @@ fn accepted_changes(
 pub(crate) async fn is_stuck(master: &MasterClient, deployments: &[String], ids: &[AppId]) -> bool {
     for id in deployments {
         let mut deployment = apps::deployment(master, id).await;
-        deployment.apps.order_by_key(|it| it.new.ready >= it.new.desired.unwrap_or(0) as usize);
+        deployment.apps.sort_by_key(|it| it.new.ready >= it.new.desired.unwrap_or(0) as usize);
         let own = deployment.apps.iter().filter_map(|it| ids.iter().find(|id| id.as_str() == it.app));
         // Another deployment would abort the migration.
         let mut is_stuck = deployment.is_rollback() && !deployment.has_running_migration;

@@ -8,7 +8,7 @@ use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print};
 use crate::{ExitError, MasterAddress, OutputFormat, local_images};
 use platformd_core::api_types::images::{StoredImageInfo, StoredImageList};
-use platformd_core::domain::{Sorting as _, format_size};
+use platformd_core::domain::format_size;
 
 const COLUMNS: &[Column<StoredImageInfo>] = &[
     column("IMAGE", Width::Full, |it, _| it.name.clone()),
@@ -64,7 +64,7 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
             "No stored images. Add one with 'platformd images push IMAGE'; 'platformd ps -o wide' shows what apps run.\n",
         );
     }
-    images.order_by(|one, other| other.pushed_at.cmp(&one.pushed_at));
+    images.sort_by(|one, other| other.pushed_at.cmp(&one.pushed_at));
     print(&format_table(&images, COLUMNS, now(), format, &Screen::stdout()))?;
     print(&format!("\nThey take {} of {} on each master.\n", format_size(bytes), format_size(bytes_max)))
 }

@@ -16,7 +16,6 @@ use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};
 use crate::output::{now, print, print_bytes};
 use platformd_core::api_types::usage::{DiskInfo, MachineInfo, Traffic, Usage, UsageRow, VolumeSize};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::machine_usage::Capacity;
 use platformd_core::domain::{AppId, Timestamp, format_size};
 
@@ -173,8 +172,8 @@ fn format_machines(machines: &[MachineInfo], format: OutputFormat, screen: &Scre
         disks.extend(machine.disks.iter().map(row));
         volumes.extend(machine.volumes.iter().map(|volume| (machine.name.clone(), volume.clone())));
     }
-    disks.order_by_key(|row| Reverse(row.disk.bytes.percent()));
-    volumes.order_by_key(|(_, volume)| Reverse(volume.bytes));
+    disks.sort_by_key(|row| Reverse(row.disk.bytes.percent()));
+    volumes.sort_by_key(|(_, volume)| Reverse(volume.bytes));
     let tables = [
         (!disks.is_empty()).then(|| format_table(&disks, DISK_COLUMNS, now(), format, screen)),
         (!volumes.is_empty()).then(|| format_table(&volumes, VOLUME_COLUMNS, now(), format, screen)),
@@ -186,7 +185,7 @@ fn format_machines(machines: &[MachineInfo], format: OutputFormat, screen: &Scre
 fn format_tables(usage: &Usage, format: OutputFormat, screen: &Screen) -> String {
     let table = |rows: &[UsageRow], columns: &[Column<UsageRow>]| {
         let mut rows: Vec<&UsageRow> = rows.iter().collect();
-        rows.order_by(|a, b| b.used.cpus.total_cmp(&a.used.cpus));
+        rows.sort_by(|a, b| b.used.cpus.total_cmp(&a.used.cpus));
         format_table(rows, columns, now(), format, screen)
     };
     // Without proxies there is no traffic data.

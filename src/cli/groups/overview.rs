@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::groups::Group;
 use crate::output::table::join;
 use platformd_core::api_types::apps::{AppStatus, AppSummary};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::group::parent_group;
 
 /// Maximum number of projects that `status` lists.
@@ -39,7 +38,7 @@ pub(crate) fn describe_projects(apps: &[AppSummary]) -> Vec<String> {
         projects.get_mut(parent_group(&app.id)).into_iter().for_each(|statuses| statuses.push(app.status));
     }
     let mut projects: Vec<(&str, Vec<AppStatus>)> = projects.into_iter().collect();
-    projects.order_by_key(|(id, statuses)| (statuses.iter().copied().map(urgency).min(), *id));
+    projects.sort_by_key(|(id, statuses)| (statuses.iter().copied().map(urgency).min(), *id));
     let more = projects.len().saturating_sub(PROJECTS_MAX);
     let lines = projects
         .into_iter()

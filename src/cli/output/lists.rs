@@ -5,7 +5,6 @@ use super::table::{Column, Width, age, column, format_table, join, or_dash, roun
 use super::versions::differences;
 use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::members::Member;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{Address, Timestamp};
 
 // Without doc comments on the variants clap prints a shorter help.
@@ -68,7 +67,7 @@ pub(crate) fn format_agents(
     screen: &Screen,
 ) -> String {
     let mut rows: Vec<&Agent> = agents.iter().collect();
-    rows.order_by_key(|agent| (&agent.hostname, &agent.id));
+    rows.sort_by_key(|agent| (&agent.hostname, &agent.id));
     let mut output = format_table(rows, AGENT_COLUMNS, now, format, screen);
     for agent in agents {
         output.extend(agent.conditions.iter().map(|condition| format!("{}: {condition}\n", agent.hostname)));
@@ -78,7 +77,7 @@ pub(crate) fn format_agents(
 
 pub(crate) fn format_members(members: &[Member], format: OutputFormat, screen: &Screen) -> String {
     let mut rows: Vec<&Member> = members.iter().collect();
-    rows.order_by_key(|member| &member.id);
+    rows.sort_by_key(|member| &member.id);
     let versions =
         members.iter().filter_map(|member| Some((member.cluster.as_str(), member.version.as_deref()?)));
     format_table(rows, MEMBER_COLUMNS, Timestamp::default(), format, screen) + &differences(versions)

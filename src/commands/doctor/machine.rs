@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::{Check, Finding, Setup};
 use crate::daemon::engine;
-use crate::domain::Sorting as _;
 use crate::env;
 use crate::settings::{AgentSettings, Runtime};
 
@@ -97,7 +96,7 @@ fn median_fsync(dir: &Path) -> io::Result<Duration> {
         file.sync_data()?;
         times.push(started.elapsed());
     }
-    times.order();
+    times.sort();
     Ok(times.get(times.len() / 2).copied().unwrap_or_default())
 }
 

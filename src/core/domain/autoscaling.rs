@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::validate::INSTANCES_MAX;
-use super::{Level, RunSpec, Scalar, TaskId, Violation};
+use super::{RunSpec, Scalar, TaskId, Violation};
 
 /// The default of `cooldownSeconds`.
 pub const COOLDOWN_SECONDS: u32 = 300;
@@ -35,11 +35,9 @@ pub struct AutoscalePolicy {
 impl AutoscalePolicy {
     /// The policy to store. A target that stays keeps its meaning.
     #[must_use]
-    pub fn replacing(self, stored: Option<Self>, level: Level) -> Self {
-        let ignores_placeholder = match stored {
-            Some(stored) if stored.cpu_percent == self.cpu_percent => stored.ignores_placeholder,
-            _ => level >= Level::V0_4,
-        };
+    pub fn replacing(self, stored: Option<Self>) -> Self {
+        let ignores_placeholder =
+            stored.is_none_or(|stored| stored.cpu_percent != self.cpu_percent || stored.ignores_placeholder);
         Self { ignores_placeholder, ..self }
     }
 
@@ -78,14 +76,14 @@ impl AutoscalePolicy {
     }
 
     /// Why the policy cannot scale an app with this definition, and what to do.
-    pub fn conflict(&self, spec: &RunSpec, level: Level) -> Option<&'static str> {
+    pub fn conflict(&self, spec: &RunSpec) -> Option<&'static str> {
         if spec.is_on_every_agent() {
             Some("it runs on every agent; remove placement.everyAgent")
         } else if spec.data_kind() == Some(super::DataKind::InstanceVolumes) {
             Some("it has persistent volumes; use 'platformd scale'")
         } else if self.cpu_percent.is_some() && spec.cpus == Scalar::ZERO {
             Some("it requests no CPUs, to which the target refers; set cpus")
-        } else if self.requests_per_second.is_some() && !spec.has_counted_requests(level) {
+        } else if self.requests_per_second.is_some() && !spec.has_counted_requests() {
             Some(
                 "it has no service port in HTTP mode, so its requests are not counted; add an HTTP health check or \
                  the label PLATFORMD_0_MODE=http",

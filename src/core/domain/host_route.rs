@@ -178,8 +178,8 @@ impl RunSpec {
     }
 
     /// `NAME.localhost`, with the port that it leads to in `platformd dev`.
-    pub fn localhost_route(&self, app: &AppId, level: Level) -> Option<(RoutedPort, HostRoute)> {
-        let port = self.routed_ports(level).into_iter().find(|port| {
+    pub fn localhost_route(&self, app: &AppId) -> Option<(RoutedPort, HostRoute)> {
+        let port = self.routed_ports().into_iter().find(|port| {
             port.mode != TrafficMode::Udp
                 && !self.is_private_port(port.index)
                 && self.marathon_lb_group(port.index).is_none()

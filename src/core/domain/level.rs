@@ -16,16 +16,10 @@ impl Level {
     pub const V0_2: Self = Self(1);
     /// Retained volumes, restored clusters, the brake and corrected clocks.
     pub const RECOVERY: Self = Self(2);
-    /// Tokens, secrets of the cluster, its certificate authority, and keys of single agents.
-    pub const ACCESS: Self = Self(3);
     /// Host names and their certificates, private ports, and the modes `grpc` and `udp`.
     pub const INGRESS: Self = Self(4);
     /// Measurements that agents report, upgrades that are judged by them, and autoscaling.
     pub const MEASUREMENTS: Self = Self(5);
-    /// Frameworks, their executors, and quotas.
-    pub const FRAMEWORKS: Self = Self(5);
-    /// Links to other datacenters.
-    pub const DATACENTERS: Self = Self(5);
     /// Everything that release 0.3.0 adds. Release 0.2.0 has level 5.
     pub const V0_3: Self = Self(6);
     /// Everything that release 0.4.0 adds.

@@ -70,7 +70,6 @@ pub mod secret;
 pub mod service_name;
 mod service_resources;
 pub mod setting;
-mod sorting;
 mod sparse_spec;
 pub mod stored_image;
 pub mod stored_volume;
@@ -150,7 +149,6 @@ pub use secret::{LaunchSecret, SECRET_BYTES_MAX, parse_secret_name, secret_name}
 pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use service_resources::PLACEHOLDER_CPUS;
 pub use setting::{AcmeSettings, BackupSettings, Setting, parse_networks};
-pub use sorting::Sorting;
 pub use stored_image::{Blob, Digest, StoredImageName};
 pub use stored_volume::{
     AGENT_VOLUMES_MAX, ProjectDirectories, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION, VolumeAction,

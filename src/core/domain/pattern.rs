@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use regex::{Regex, RegexBuilder};
 
 use self::classes::Classes;
-use super::Level;
 
 /// Longest pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 4_096;
@@ -38,7 +37,6 @@ struct PatternCache {
 #[derive(Clone, Debug)]
 pub struct Pattern {
     regex: Regex,
-    level: Level,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,18 +99,13 @@ impl Pattern {
                 result => return result,
             }
         }
-        Self::build(&classes.with_ascii_only(text)).map(|pattern| Self { level: Level::RECOVERY, ..pattern })
-    }
-
-    /// Masters of a lower level cannot compile the pattern, or give it another meaning.
-    pub fn level(&self) -> Level {
-        self.level
+        Self::build(&classes.with_ascii_only(text))
     }
 
     fn build(text: &str) -> Result<Self, PatternError> {
         let mut builder = RegexBuilder::new(&format!(r"\A(?:{text})\z"));
         builder.size_limit(COMPILED_BYTES_MAX).dfa_size_limit(MATCHING_BYTES_MAX);
-        builder.build().map(|regex| Self { regex, level: Level::INITIAL }).map_err(|error| match error {
+        builder.build().map(|regex| Self { regex }).map_err(|error| match error {
             regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
             other => parse_error(&other.to_string()),
         })

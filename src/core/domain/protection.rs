@@ -8,7 +8,7 @@ use super::host_route::entries;
 use super::routed_port::{LB_PREFIX, OWN_PREFIX, is_true_in_marathon_lb};
 use super::{FileContent, RunSpec, parse_password_file, secret_name};
 
-/// The labels of a port that need level 6, without `PLATFORMD_{n}_`.
+/// The labels of a port that protect it or redirect its requests, without `PLATFORMD_{n}_`.
 pub(super) const FRONT_DOOR_LABELS: [&str; 6] =
     ["REDIRECT_FROM", "BASIC_AUTH", "ALLOW_FROM", "PROTECTED_PATHS", "STICKY", "HTTPS_REDIRECT"];
 
@@ -88,12 +88,6 @@ impl RunSpec {
     /// Whether plain HTTP for the host names of the port at `index` is never redirected to HTTPS.
     pub fn keeps_plain_http(&self, index: usize) -> bool {
         self.own_label(index, "HTTPS_REDIRECT").is_some_and(|value| value.eq_ignore_ascii_case("false"))
-    }
-
-    pub fn has_front_door_labels(&self) -> bool {
-        let has_label =
-            |index| FRONT_DOOR_LABELS.into_iter().any(|name| self.own_label(index, name).is_some());
-        self.has_labels(OWN_PREFIX) && self.ports().any(|port| has_label(port.index))
     }
 
     /// `USER:HASH` of `HAPROXY_{n}_AUTH`, which starts with a realm. `None` unless the proxies can check the hash.

@@ -109,13 +109,6 @@ impl RolloutOptions {
         self.start_period.or(self.healthy_deadline).is_some()
     }
 
-    /// Whether an option is set that needs [`super::Level::V0_4`].
-    pub fn has_safeguards(&self) -> bool {
-        self.keep_image.or(self.wait_for_data_work).is_some()
-            || self.max_attempts.is_some()
-            || self.has_health_limit()
-    }
-
     pub fn drain(&self) -> Duration {
         self.drain.unwrap_or(DRAIN_TIMEOUT)
     }

@@ -69,9 +69,14 @@ pub struct RoutedPort {
 }
 
 impl RunSpec {
-    /// The ports that proxies serve in a cluster of this level. Those of marathon-lb's groups, and UDP ports, are served
-    /// from [`Level::INGRESS`] on. `apply` depends on the result, so it must not change for a released level.
-    pub fn routed_ports(&self, level: Level) -> Vec<RoutedPort> {
+    /// The ports that proxies serve.
+    pub fn routed_ports(&self) -> Vec<RoutedPort> {
+        self.routed_ports_at(Level::LATEST)
+    }
+
+    /// For `apply`, so the result must not change for a released level. The ports of marathon-lb's groups, and UDP ports,
+    /// are served from [`Level::INGRESS`] on.
+    pub fn routed_ports_at(&self, level: Level) -> Vec<RoutedPort> {
         let mut routed: Vec<RoutedPort> = Vec::new();
         for port in self.ports() {
             let Port { index, service_port, host_port: Some(host_port), .. } = port else { continue };
@@ -101,8 +106,8 @@ impl RunSpec {
     }
 
     /// Whether proxies count the requests to any port.
-    pub fn has_counted_requests(&self, level: Level) -> bool {
-        self.routed_ports(level).iter().any(|port| port.mode.has_requests())
+    pub fn has_counted_requests(&self) -> bool {
+        self.routed_ports().iter().any(|port| port.mode.has_requests())
     }
 
     /// By the label `PLATFORMD_{n}_MODE`, or else HTTP for a port with a host name or an HTTP health check. `None` if no
@@ -155,14 +160,6 @@ impl RunSpec {
 
     pub fn has_private_port(&self) -> bool {
         self.has_labels(OWN_PREFIX) && self.ports().any(|port| self.is_private_port(port.index))
-    }
-
-    /// Whether labels ask for host names, or for a mode that needs [`Level::INGRESS`].
-    pub fn has_ingress_labels(&self) -> bool {
-        let has_new_mode =
-            |port: Port<'_>| matches!(self.traffic_mode(&port), Some(TrafficMode::Grpc | TrafficMode::Udp));
-        self.has_labels(OWN_PREFIX)
-            && (self.ports().any(has_new_mode) || self.port_hosts().iter().any(|host| !host.is_virtual_host))
     }
 
     /// The groups of marathon-lb that serve the port at `index`, separated by commas.
@@ -228,7 +225,7 @@ mod tests {
     /// Expects service port, position of the host port and whether it is an HTTP port.
     #[track_caller]
     fn check(spec: &RunSpec, expected: &[(u16, usize, bool)]) {
-        let routed = spec.routed_ports(Level::ACCESS);
+        let routed = spec.routed_ports_at(Level::INITIAL);
         let found: Vec<_> = routed
             .iter()
             .map(|port| (port.service_port, port.host_port_index, port.mode == TrafficMode::Http))

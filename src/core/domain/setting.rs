@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::stored_image::parse_store_size;
-use super::{HostRoute, Level, LogSinkUrl, fingerprint, parse_duration};
+use super::{HostRoute, LogSinkUrl, fingerprint, parse_duration};
 
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 pub const BACKUP_EVERY: Duration = Duration::from_secs(3_600);
@@ -102,11 +102,6 @@ impl Setting {
             Self::TrustedNetworks => "all ports are open",
             Self::TrustedProxies | Self::ReservedHosts => "none",
         }
-    }
-
-    /// Masters of a lower level would ignore it.
-    pub fn level(self) -> Level {
-        if matches!(self, Self::TrustedProxies | Self::ReservedHosts) { Level::V0_4 } else { Level::V0_3 }
     }
 
     /// The setting without which this one has no effect.

@@ -22,11 +22,11 @@ impl AppHosts {
         if hosts.is_empty() && self == Self::OfLabels {
             return Vec::new();
         }
-        let ports = spec.routed_ports(state.level());
+        let ports = spec.routed_ports();
         let port = |index| ports.iter().copied().find(|port| port.index == index);
         let labelled = hosts.into_iter().filter_map(|host| Some((port(host.port_index)?, host.route)));
         let localhost = || {
-            let (port, route) = spec.localhost_route(&version.app, state.level())?;
+            let (port, route) = spec.localhost_route(&version.app)?;
             let is_free = state.apps_with_route(&route).next().is_none();
             is_free.then_some((port, route))
         };

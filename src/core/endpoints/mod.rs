@@ -104,8 +104,7 @@ impl RoutingTable {
     /// app or any instance that may receive traffic has changed, even if the table stays the same.
     pub fn update(&mut self, old: &ClusterState, new: &ClusterState) -> bool {
         let mut changed = apps_with_changed_traffic(old, new);
-        if old.level() != new.level()
-            || old.guards_ports() != new.guards_ports()
+        if old.guards_ports() != new.guards_ports()
             || (self.hosts == AppHosts::WithLocalhost && new.has_other_hosts_than(old))
         {
             changed.extend(new.apps.iter().map(|(app, _)| app.clone()));
@@ -254,7 +253,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
     };
     let mut claims: BTreeMap<u16, Claim> = BTreeMap::new();
     if let Some(AppVersion { spec, .. }) = state.current(app) {
-        let ports = spec.routed_ports(state.level());
+        let ports = spec.routed_ports();
         claims.extend(ports.iter().map(|port| (port.service_port, claim(spec, port, false))));
     }
     let mut ports_by_version: BTreeMap<SpecVersion, Vec<RoutedPort>> = BTreeMap::new();
@@ -268,7 +267,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             canaries.insert(task.id.clone());
         }
         let Some(AppVersion { spec, .. }) = state.app_version_of(row) else { continue };
-        let ports = ports_by_version.entry(row.version).or_insert_with(|| spec.routed_ports(state.level()));
+        let ports = ports_by_version.entry(row.version).or_insert_with(|| spec.routed_ports());
         for port in ports.iter() {
             let Some(endpoint) = endpoint(state, task, port) else { continue };
             let routes =
@@ -367,7 +366,7 @@ fn backups(state: &ClusterState, app: &AppId) -> Vec<(RoutedPort, Endpoint)> {
         state.app_instances(app).filter(|row| is_good(row) && row.is_ready() && !state.has_traffic(row))
     {
         let Some((task, app_version)) = row.task.as_ref().zip(state.app_version_of(row)) else { continue };
-        for port in app_version.spec.routed_ports(state.level()) {
+        for port in app_version.spec.routed_ports() {
             backups.extend(endpoint(state, task, &port).map(|it| (port, Endpoint { weight: 0, ..it })));
         }
     }

@@ -150,7 +150,7 @@ pub fn autoscale(
         demand(state, app, spec, &policy, load, memory.log_time(state, now));
     let reason_to_rest = match instances {
         0 => Some(AutoscaleState::Stopped),
-        _ if policy.conflict(spec, state.level()).is_some() => Some(AutoscaleState::Unsupported),
+        _ if policy.conflict(spec).is_some() => Some(AutoscaleState::Unsupported),
         _ => state.app_deployments(app).next().map(|_| AutoscaleState::Deploying),
     };
     let step =

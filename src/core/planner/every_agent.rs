@@ -41,6 +41,8 @@ pub(super) fn balance(
             None => pending.push(row.id.clone()),
             Some(agent) if wanted.contains(agent) => drop(covered.insert(agent)),
             Some(agent) if is_unreachable(row) || is_draining_other_tasks(state, agent) => {}
+            // An agent that is too old for new tasks keeps those that it has.
+            Some(agent) if state.agents.get(agent).is_some_and(|it| !it.info.is_supported()) => {}
             Some(_) => surplus.push(row.id.clone()),
         }
     }

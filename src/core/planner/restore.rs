@@ -7,7 +7,6 @@ use super::migrations::{blocked_apps, final_failure};
 use super::rollback::NewIds;
 use super::rollout::rollout_counts;
 use super::{SpecSource, change_app, next_version, plan_deployment};
-use crate::domain::Sorting as _;
 use crate::domain::{
     Action, ActionKind, AppData, AppId, AppVersion, Plan, RunSpec, SpecVersion, Step, Timestamp,
 };
@@ -96,7 +95,7 @@ pub(super) fn roll_back(
         }
     }
     // `DeploymentRow::touches` searches them by app.
-    actions.order_by_key(|action| action.app.clone());
+    actions.sort_by_key(|action| action.app.clone());
     let mut reason = if changed.iter().any(|other| *other != app) {
         format!("{app} failed: {reason}")
     } else {

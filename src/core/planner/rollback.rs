@@ -108,7 +108,7 @@ fn lacks_evidence(
     let missing = rates.copied().unwrap_or_default().missing_requests(&spec.upgrade.options);
     (is_new_leader || rollout.phase == RolloutPhase::Canary && missing > 0)
         && is_judged(state, app)
-        && spec.has_counted_requests(state.level())
+        && spec.has_counted_requests()
 }
 
 /// During a bake the old version has no requests, so a later leader could not measure it.

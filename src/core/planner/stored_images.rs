@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::domain::stored_image::STORED_IMAGES_MAX;
-use crate::domain::{Blob, Digest, Sorting as _, Timestamp};
+use crate::domain::{Blob, Digest, Timestamp};
 use crate::state::ClusterState;
 
 /// How long an image stays that no version names.
@@ -33,7 +33,7 @@ pub fn images_to_remove(state: &ClusterState, new: Option<(&str, &[Blob])>, now:
     let (new_name, new_blobs) = new.unzip();
     let mut others: Vec<_> =
         state.stored_images.iter().filter(|(name, _)| Some(name.as_str()) != new_name).collect();
-    others.order_by_key(|(_, image)| image.pushed_at);
+    others.sort_by_key(|(_, image)| image.pushed_at);
     // The size of each blob, and how often images have it.
     let mut blobs: BTreeMap<Digest, (u64, usize)> = BTreeMap::new();
     for blob in

@@ -1,6 +1,5 @@
 //! What follows from the volumes of images that agents report.
 
-use crate::domain::Sorting as _;
 use crate::domain::image_volume::{ImageVolume, ImageVolumeStatus, ImageVolumeUsage};
 use crate::domain::{AgentId, AppVersion, Goal};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
@@ -59,7 +58,7 @@ impl ClusterState {
             let age = (!there().any(InstanceRow::is_pending), own().map(|it| it.usage).min());
             found.extend((spare > 0).then_some((age, agent, spare)));
         }
-        found.order();
+        found.sort();
         found.into_iter().map(|(_, agent, spare)| (agent, spare)).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::{AppId, AppVersion, BackupPlan, Level, VolumeStatus};
+use crate::domain::{AppId, AppVersion, BackupPlan, VolumeStatus};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, PersistentVolume};
 
 impl ClusterState {
@@ -45,7 +45,7 @@ impl ClusterState {
     pub fn store_agents(&self) -> Vec<&AgentRow> {
         let rows = self.agents.values().map(|row| &**row);
         let mut rows: Vec<&AgentRow> = rows
-            .filter(|row| row.availability == AgentAvailability::Registered && row.info.level >= Level::MIN)
+            .filter(|row| row.availability == AgentAvailability::Registered && row.info.is_supported())
             .collect();
         rows.sort_by_cached_key(|row| {
             let lacks_restic = row.machine.as_ref().is_some_and(|machine| machine.lacks_restic);

@@ -140,10 +140,6 @@ pub enum FromAgent {
     Measured(MeasurementReport),
     /// The response to [`FromMaster::SendCatalog`], if the agent has a catalog.
     Catalog(CatalogChanges),
-    /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
-    UnusedVolumes {
-        instances: Vec<InstanceId>,
-    },
     /// From a custom executor for its framework. It may be lost.
     ExecutorMessage {
         executor: TaskId,
@@ -291,8 +287,6 @@ pub enum FromMaster {
     SendCatalog,
     /// Sent only while the leader is in contact with its quorum.
     HeartbeatAck { fence: Fence, seq: u64 },
-    /// The response to [`FromAgent::UnusedVolumes`]: those to delete at once.
-    RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
     /// From a framework for one of its custom executors. It may be lost.
     ExecutorMessage { fence: Fence, executor: TaskId, data: FileContent },
     /// The response to [`ImageReport::Unused`]: the images that no app or job needs.

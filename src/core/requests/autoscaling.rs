@@ -16,7 +16,7 @@ pub(super) fn fit_instances(
     let Some((policy, current)) = policy.zip(state.current(app).map(|current| &current.spec)) else {
         return Ok(None);
     };
-    if let Some(conflict) = policy.conflict(spec, state.level()) {
+    if let Some(conflict) = policy.conflict(spec) {
         return Ok(Some(format!("{app} is not autoscaled with this definition: {conflict}")));
     }
     let requested = spec.instances;

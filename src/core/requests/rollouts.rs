@@ -5,7 +5,7 @@ use crate::state::ClusterState;
 
 /// A warning if an upgrade to `spec` is judged by its requests, but proxies cannot see those of some ports.
 pub(super) fn unjudged_ports(state: &ClusterState, spec: &RunSpec) -> Option<String> {
-    let mut ports = spec.routed_ports(state.level());
+    let mut ports = spec.routed_ports();
     ports.retain(|port| !port.mode.has_requests() && spec.upgrade.options.judges_requests());
     let first = ports.first()?.index;
     let names: Vec<String> =

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::authorization;
 use crate::api_types::app_data::AppDataInfo;
-use crate::domain::{Access, Action, ActionKind, AppId, AppVersion, Plan, Sorting as _, Step};
+use crate::domain::{Access, Action, ActionKind, AppId, AppVersion, Plan, Step};
 use crate::planner::{Edit, replaces_instances};
 use crate::responses::projects::is_stopped;
 use crate::state::{AppChange, ClusterState};
@@ -54,7 +54,7 @@ pub(super) fn finish_first(state: &ClusterState, changes: &[AppChange], plan: &m
     }
     plan.steps.iter_mut().for_each(|step| step.actions.retain(|action| !moved.contains(action)));
     // `DeploymentRow::touches` searches them by app.
-    moved.order_by_key(|action| action.app.clone());
+    moved.sort_by_key(|action| action.app.clone());
     plan.steps.insert(first, Step { actions: moved });
     plan.steps.retain(|step| !step.actions.is_empty());
 }

@@ -82,10 +82,8 @@ impl ClusterState {
         }
         let command = spec.cmd.iter().chain(&spec.args).chain(spec.env.values()).map(String::as_str);
         let texts: Vec<&str> = errors.into_iter().chain(command).collect();
-        let mut ports = spec
-            .routed_ports(self.level())
-            .into_iter()
-            .filter(|port| spec.marathon_lb_group(port.index).is_none());
+        let mut ports =
+            spec.routed_ports().into_iter().filter(|port| spec.marathon_lb_group(port.index).is_none());
         ports.find(|port| texts.iter().any(|text| contains_number(text, port.service_port)))
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub use self::data::{awaited_volume_notes, describe_backup, lost_volume_note, recovery_advice};
 pub use self::instances::{FailingChecks, InstanceCounts, brake_note};
 pub use self::placement::{AgentScore, PlacedTask};
-pub use self::suggestions::{Remedy, Suggestion};
+pub use self::suggestions::Suggestion;
 pub use self::unmet_requirement::UnmetRequirement;
 
 use self::unmet_requirement::AgentCheck;

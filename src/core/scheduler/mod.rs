@@ -33,15 +33,14 @@ pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, r
 pub use every_agent::every_agent_targets;
 pub use explain::{
     AgentScore, Explanation, FailingChecks, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask,
-    ReasonSummary, Remedy, Suggestion, UnmetRequirement, awaited_volume_notes, brake_note, describe_backup,
-    explain, lost_volume_note, recovery_advice,
+    ReasonSummary, Suggestion, UnmetRequirement, awaited_volume_notes, brake_note, describe_backup, explain,
+    lost_volume_note, recovery_advice,
 };
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};
 pub use misplaced::{fits_on_other_host, load, misplaced, only_host, share};
 pub use offer_funnel::{Funnel, ReasonCount, UnusedOffer, funnel};
 pub use offers::{Offers, WithheldOffer, make_offers};
-pub use rank::tie_breaker;
 pub use rejection::RejectionReason;
 pub use scorer::ScoreComponent;
 pub use view::{

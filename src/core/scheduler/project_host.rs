@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::project_volume;
 use super::rank::AvoidedAgents;
 use super::requirements::Requirements;
-use crate::domain::Sorting as _;
 use crate::domain::{AgentId, AppId, AppVersion, InstanceId};
 use crate::state::{ClusterState, InstanceRow};
 
@@ -39,7 +38,7 @@ pub(super) fn preferred_agents(
     });
     let mut others = Vec::from_iter(instance_counts(state, &project, assumed));
     others.retain(|(agent, _)| Some(agent) != of_volume);
-    others.order_by_key(|(agent, counts)| (Reverse(*counts), agent.clone()));
+    others.sort_by_key(|(agent, counts)| (Reverse(*counts), agent.clone()));
     let others = others.into_iter().map(|(agent, _)| (agent, own.clone()));
     let all = of_volume.map(|agent| (agent.clone(), with_data)).into_iter().chain(others);
     all.filter(|(agent, _)| {

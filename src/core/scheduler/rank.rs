@@ -44,7 +44,7 @@ pub(super) fn is_ranked(state: &ClusterState, app_version: &AppVersion, row: &In
 
 /// Orders equally good agents. Derived from the id, so that it is the same on every master and in every
 /// explanation.
-pub fn tie_breaker(agent: &AgentId) -> u16 {
+pub(super) fn tie_breaker(agent: &AgentId) -> u16 {
     // Similar ids have similar fingerprints: mix the bits with the last steps of splitmix64.
     let hash = fingerprint(agent.as_str());
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

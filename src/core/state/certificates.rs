@@ -187,7 +187,7 @@ impl ClusterState {
         let is_served = |groups: &str| scope.groups.iter().any(|group| is_in_ingress_group(groups, group));
         let hosts = spec.port_hosts().into_iter().filter(|host| self.has_routes_of(host.level));
         let hosts = hosts.filter(|host| spec.marathon_lb_group(host.port_index).is_none_or(is_served));
-        let localhost = scope.has_localhost.then(|| spec.localhost_route(app, self.level())).flatten();
+        let localhost = scope.has_localhost.then(|| spec.localhost_route(app)).flatten();
         hosts
             .map(|host| host.route)
             .chain(localhost.map(|(_, route)| route))

@@ -298,13 +298,13 @@ impl ClusterState {
     /// Whether proxies forward requests to an instance when it is ready.
     pub fn has_routed_ports(&self, instance: &InstanceRow) -> bool {
         let is_routed =
-            |spec: &RunSpec| spec.is_on_project_network() || !spec.routed_ports(self.level).is_empty();
+            |spec: &RunSpec| spec.is_on_project_network() || !spec.routed_ports_at(self.level).is_empty();
         self.app_version_of(instance).is_some_and(|it| is_routed(&it.spec))
     }
 
     /// The first port of `spec` to which proxies open TCP connections.
     pub fn first_tcp_port(&self, spec: &RunSpec) -> Option<RoutedPort> {
-        spec.routed_ports(self.level).into_iter().find(|port| port.mode != TrafficMode::Udp)
+        spec.routed_ports_at(self.level).into_iter().find(|port| port.mode != TrafficMode::Udp)
     }
 
     /// The address on which a running task without health checks must accept connections to become ready. `None` once the

@@ -39,7 +39,7 @@ pub struct DataKey {
 }
 
 impl ClusterState {
-    /// `None` below [`crate::domain::Level::ACCESS`], and until a leader has had a cluster secret.
+    /// `None` until a leader has had a cluster secret.
     pub fn data_key(&self) -> Option<&Arc<DataKey>> {
         self.data_key.as_ref()
     }

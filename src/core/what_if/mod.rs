@@ -10,7 +10,7 @@ mod resilience;
 mod simulated_agents;
 mod simulation;
 
-pub use outcome::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome, running_instances};
+pub use outcome::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
 pub use rebalance::{LOAD_GAP, MoveLimits, RebalancePlan, Relocation, rebalance};
 pub use resilience::{CriticalAgent, ResilienceReport, resilience_report};
 pub use simulated_agents::simulated_agent_updates;

@@ -27,7 +27,6 @@ pub struct Outcome {
     pub deployments: Vec<DeploymentId>,
     pub free_before: FreeResources,
     pub free_after: FreeResources,
-    pub final_state: ClusterState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,8 +51,6 @@ pub struct AppOutcome {
     pub newly_unplaced: usize,
     /// Why instances are pending, for the first [`REASONS_MAX`] apps with pending instances.
     pub reason: Option<String>,
-    /// The details behind `reason`.
-    pub explanation: Option<Explanation>,
 }
 
 /// Instances of one app that are missing, still to be relocated, or outdated.
@@ -111,7 +108,6 @@ impl Outcome {
             deployments: Vec::new(),
             free_before: FreeResources::of(before, ineligible_agents),
             free_after: FreeResources::of(after, simulation.ineligible_agents()),
-            final_state: after.clone(),
         };
         let apps: BTreeSet<&AppId> =
             before.apps.iter().chain(after.apps.iter()).map(|(app, _)| app).collect();
@@ -147,7 +143,6 @@ impl Outcome {
                 data_warning: left_behind.and_then(AppData::move_warning),
                 newly_unplaced: unplaced.increase_since(unplaced_before) + newly_lost,
                 reason: explanation.as_ref().and_then(Explanation::why_no_agent_fits),
-                explanation,
             });
             outcome.changes.extend(changes);
         }
@@ -208,7 +203,7 @@ fn count_lost(before: &ClusterState, after: &ClusterState, app: &AppId) -> (usiz
 }
 
 /// Instances by task, without stopping and unreachable ones.
-pub fn running_instances<'a>(
+pub(super) fn running_instances<'a>(
     state: &'a ClusterState,
     app: &'a AppId,
 ) -> BTreeMap<&'a TaskId, &'a InstanceRow> {

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::outcome::{count_by_agent, eligible_agents};
 use super::{AgentName, Simulation};
-use crate::domain::Sorting as _;
 use crate::domain::{AgentId, AppId, AppVersion, Goal, InstanceId, Resources, Strategy};
 use crate::planner::starts_replacement_first;
 use crate::scheduler::{fits_on_other_host, load, misplaced, only_host, share};
@@ -231,7 +230,7 @@ fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Reloca
     let state = simulation.state();
     let mut agents: Vec<&AgentRow> =
         eligible_agents(state, simulation.ineligible_agents()).map(|agent| &**agent).collect();
-    agents.order_by_key(|agent| (Reverse(load(agent)), &agent.info.id));
+    agents.sort_by_key(|agent| (Reverse(load(agent)), &agent.info.id));
     // For each task size (cpus, mem): the lowest load that an agent would have with one more such task.
     let mut lowest_by_size = BTreeMap::new();
     for from in &agents {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 
-use crate::domain::Sorting as _;
 use crate::domain::{AppId, TaskState, Timestamp};
 use crate::state::event::{DeploymentChange, InstanceChange};
 use crate::state::{ClusterState, Event, EventId, InstanceState};
@@ -94,7 +93,7 @@ impl Counters {
         }
         if self.apps.len() < APPS_MAX && self.apps.len() < view.apps.len() {
             let mut others: Vec<_> = view.apps.values().filter(|row| !self.apps.contains(&row.id)).collect();
-            others.order_by_key(|row| row.created);
+            others.sort_by_key(|row| row.created);
             added.extend(others.iter().take(APPS_MAX - self.apps.len()).map(|row| row.id.clone()));
             self.apps.extend(added.iter().cloned());
         }

@@ -56,7 +56,7 @@ fn sample(
 ) {
     let oldest_first: BTreeSet<_> = state.apps.values().map(|row| (row.created, &row.id)).collect();
     for (_, app) in oldest_first.into_iter().take(APPS_MAX) {
-        let has_requests = state.current(app).is_some_and(|it| it.spec.has_counted_requests(state.level()));
+        let has_requests = state.current(app).is_some_and(|it| it.spec.has_counted_requests());
         set(app.as_str(), &totals.remove(app).unwrap_or_default(), has_requests, samples);
     }
     totals.retain(|app, _| state.apps.contains(app));

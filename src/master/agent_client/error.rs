@@ -23,10 +23,6 @@ pub enum AgentError {
          agent listens there, and that it has the secret of this cluster."
     )]
     MasterRefused { hostname: String, address: String, reason: String },
-    #[error(
-        "Agent {hostname} refused the user of this request. Upgrade it, or give it the same --http-credentials as masters."
-    )]
-    UserRefused { hostname: String },
     /// The body of a successful response has broken off, or cannot be decoded.
     #[error("Agent {hostname} has not responded")]
     Unreadable { hostname: String },
@@ -50,10 +46,7 @@ impl AgentError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unknown(_) | Self::Outdated { .. } => false,
-            Self::Unreachable { .. }
-            | Self::MasterRefused { .. }
-            | Self::UserRefused { .. }
-            | Self::Unreadable { .. } => true,
+            Self::Unreachable { .. } | Self::MasterRefused { .. } | Self::Unreadable { .. } => true,
             Self::Failed { status, .. } => status.is_server_error(),
         }
     }

@@ -23,7 +23,7 @@ pub use self::volume_jobs::unexpected_output;
 use platformd_base::env::net::TcpStream;
 use platformd_base::store::StateStore;
 use platformd_base::transport::{Connection, Io, Security, send_http};
-use platformd_core::domain::{AgentInfo, Level};
+use platformd_core::domain::AgentInfo;
 
 pub const MASTER_PATH: &str = "/v1/master";
 pub const MASTER_PROTOCOL: &str = "platformd-master";
@@ -124,11 +124,6 @@ impl AgentClient {
     }
 }
 
-/// Older agents do not recognize masters.
-pub fn knows_masters(agent: &AgentInfo) -> bool {
-    agent.level >= Level::RECOVERY
-}
-
 /// Address of the agent's HTTP server. An agent that listens on all interfaces is reached by its host name.
 pub fn http_address(agent: &AgentInfo) -> String {
     match agent.http.rsplit_once(':') {
@@ -165,9 +160,6 @@ async fn within<T>(
 
 async fn response_error(agent: &AgentInfo, response: Response<Incoming>) -> AgentError {
     let (status, hostname) = (response.status(), agent.hostname.clone());
-    if status == StatusCode::UNAUTHORIZED {
-        return AgentError::UserRefused { hostname };
-    }
     let message = match Limited::new(response.into_body(), MESSAGE_BYTES_MAX).collect().await {
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
         Err(_) => status.to_string(),

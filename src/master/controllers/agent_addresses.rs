@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::interval::Interval;
 use super::{Controller, ControllerError, LeaderStore};
 use crate::agent_client::{AgentClient, http_address};
-use platformd_core::domain::{Address, AgentId, AgentInfo, Sorting as _};
+use platformd_core::domain::{Address, AgentId, AgentInfo};
 use platformd_core::state::AgentAvailability;
 
 const PAUSE: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ impl AgentAddresses {
             });
             due.map(|row| Arc::clone(&row.info)).collect()
         };
-        due.order_by_key(|agent| checks.get(&agent.id).map(|check| check.at));
+        due.sort_by_key(|agent| checks.get(&agent.id).map(|check| check.at));
         due.truncate(CHECKS_PER_ROUND_MAX);
         let client = self.agents.clone();
         let pings = stream::iter(due).map(move |agent| ping(client.clone(), agent));

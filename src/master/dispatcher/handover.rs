@@ -94,7 +94,7 @@ fn can_overlap(spec: &RunSpec) -> bool {
     let is_limited_per_agent = spec.placement.as_ref().is_some_and(|placement| placement.every_agent)
         || spec.constraints.iter().any(|it| matches!(it.operator, Operator::Unique | Operator::MaxPer))
         || spec.port_demands().iter().any(|demand| *demand != PortDemand::Any);
-    !spec.routed_ports(platformd_core::domain::Level::LATEST).is_empty()
+    !spec.routed_ports().is_empty()
         && !spec.stays_with_data()
         && !is_limited_per_agent
         && spec.upgrade.maximum_over_capacity.times_ceil(spec.instances) > 0

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{ImageStore, Peer, WriteError};
 use crate::service::status::LackingBlobs;
 use platformd_base::transport::{Connection, Purpose};
-use platformd_core::domain::{Digest, Sorting as _};
+use platformd_core::domain::Digest;
 use platformd_core::protocol::{ImageRequest, ImageResponse};
 
 /// How often a master looks for blobs that it lacks.
@@ -105,7 +105,7 @@ impl ImageStore {
             let _is_due = timeout(CHECK_INTERVAL, self.is_wanted.notified()).await;
             let mut peers = (self.peers)();
             let leader = self.service.store().leadership().borrow().leader.clone();
-            peers.order_by_key(|peer| leader.as_ref().is_none_or(|it| it.node != peer.master.node));
+            peers.sort_by_key(|peer| leader.as_ref().is_none_or(|it| it.node != peer.master.node));
             for peer in peers {
                 let Err(error) = self.copy_from(&peer).await else { continue };
                 // The same error recurs every few seconds until somebody frees space.

@@ -66,8 +66,7 @@ fn judged_upgrades(state: &ClusterState) -> impl Iterator<Item = (&AppId, SpecVe
     let upgrades = state.deployments.values().filter(|row| !row.is_rollback);
     upgrades.flat_map(|row| row.plan.upgraded_apps()).filter_map(move |app| {
         let current = state.current(app).filter(|it| it.spec.upgrade.options.judges_requests())?;
-        let is_judged =
-            phase(state, app)? != RolloutPhase::Replacing && current.spec.has_counted_requests(state.level());
+        let is_judged = phase(state, app)? != RolloutPhase::Replacing && current.spec.has_counted_requests();
         is_judged.then_some((app, current.last_config_change))
     })
 }

@@ -21,7 +21,7 @@ impl ClusterService {
         caller.note_object(app.as_str());
         let state = self.store.consistent_snapshot().await?;
         let stored = state.apps.get(app).and_then(|row| row.autoscaling);
-        let policy = policy.map(|policy| policy.replacing(stored, state.level()));
+        let policy = policy.map(|policy| policy.replacing(stored));
         if !needs_change(caller, &state, app, policy, &Planned::default())? {
             return Ok(());
         }
@@ -61,7 +61,7 @@ fn needs_change(
     if stored == policy {
         return Ok(false);
     }
-    if let Some(conflict) = policy.and_then(|policy| policy.conflict(spec, state.level())) {
+    if let Some(conflict) = policy.and_then(|policy| policy.conflict(spec)) {
         return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));
     }
     let autoscaled = state.apps.values().filter(|row| row.autoscaling.is_some());

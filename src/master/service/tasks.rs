@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, TaskId};
 use platformd_core::requests::{Change, Request};
 use platformd_core::state::{ClusterState, Command, RecoveryChange};
@@ -33,7 +32,7 @@ impl ClusterService {
     ) -> Result<Option<StartedDeployment>, ServiceError> {
         let state = self.store.snapshot();
         let mut tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
-        tasks.order();
+        tasks.sort();
         tasks.dedup();
         options.caller.note_objects(&tasks);
         tasks.iter().try_for_each(|task| authorize_task(&options.caller.access, &state, task))?;

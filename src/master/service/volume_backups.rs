@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::volumes::find_volume;
 use super::{Caller, ClusterService, ServiceError, find_agent};
 use crate::keyring::Plaintext;
-use platformd_base::store::View;
 use platformd_core::api_types::volume_backups::{BackupTargetRequest, MoveRequest};
 use platformd_core::domain::volume_backup::BACKUP_SCHEDULE;
 use platformd_core::domain::{
@@ -59,12 +58,6 @@ pub fn volume_owner(state: &ClusterState, app: AppId) -> AppId {
 }
 
 impl ClusterService {
-    /// # Errors
-    /// Any error from reading the state.
-    pub async fn state_for_volume_jobs(&self) -> Result<View, ServiceError> {
-        Ok(self.store.consistent_snapshot().await?)
-    }
-
     /// # Errors
     /// `Conflict` if backups are off, or their credentials cannot be decrypted.
     pub fn backup_store(&self, state: &ClusterState) -> Result<BackupStore, ServiceError> {

@@ -53,7 +53,6 @@ pub struct AddedAgents {
     pub count: u32,
     pub resources: Resources,
     pub attributes: Attributes,
-    pub has_docker: bool,
 }
 
 impl ClusterService {
@@ -216,7 +215,7 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             reserved: Reserved::default(),
             attributes: added.attributes.clone(),
             incarnation,
-            has_docker: added.has_docker,
+            has_docker: true,
             has_proxy: false,
             version: String::new(),
             level: platformd_core::domain::Level::LATEST,

@@ -2,7 +2,6 @@
 
 use super::markdown::{Document, Section, escape};
 use super::{Page, pages};
-use crate::domain::Sorting as _;
 
 const RESULTS_MAX: usize = 30;
 const WORDS_MAX: usize = 10;
@@ -21,7 +20,7 @@ pub(super) fn results(query: &str) -> String {
             }
         }
     }
-    found.order_by_key(|(rank, _, _)| *rank);
+    found.sort_by_key(|(rank, _, _)| *rank);
     let heading = match found.len() {
         0 => "No section has all of these words".to_owned(),
         1 => "1 section".to_owned(),

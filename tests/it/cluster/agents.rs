@@ -9,7 +9,7 @@ use super::harness::{Cluster, Process, apply, eventually, get, http, put};
 fn wait_for_connection(cluster: &Cluster, is_connected: bool) {
     eventually(&format!("the agent is connected: {is_connected}"), || {
         let metrics = get(&cluster.http[0], "/metrics")?.body;
-        let line = "platformd_agents{status=\"ready\",presence=\"connected\"} 1";
+        let line = "platformd_agents{status=\"ready\"} 1";
         (metrics.contains(line) == is_connected).then_some(())
     });
 }

@@ -50,7 +50,7 @@ fn upgrades_image_and_keeps_container_after_agent_restart() {
     cluster.start_agent(0);
     eventually("the agent is connected again", || {
         let metrics = get(&api, "/metrics")?.body;
-        metrics.contains("platformd_agents{status=\"ready\",presence=\"connected\"} 1").then_some(())
+        metrics.contains("platformd_agents{status=\"ready\"} 1").then_some(())
     });
     cluster.running("/upgraded", 2);
     assert_eq!(containers(), before);

@@ -26,7 +26,8 @@ fn core_of_the_agent_depends_on_no_driver() {
 #[test]
 fn agent_layer_check_detects_known_violations() {
     let count = |path: &str, code: &str| {
-        violations(&Source { path: format!("src/agent/{path}"), text: String::new(), code: code.to_owned() }).len()
+        violations(&Source { path: format!("src/agent/{path}"), text: String::new(), code: code.to_owned() })
+            .len()
     };
     assert_eq!(count("core.rs", "use super::driver::TaskHandle;"), 1);
     assert_eq!(count("core/task.rs", "use crate::{checks, driver_types}; use super::super::driver;"), 2);

@@ -16,7 +16,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::engine::{CHANGE_TIMEOUT, CallError, Engine, QUERY_TIMEOUT, within};
-use platformd_core::domain::{ImageName, Sorting as _};
+use platformd_core::domain::ImageName;
 
 /// The engine responds to a load only after it has read the archive.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -59,7 +59,7 @@ impl Engine {
         let mut images = within(QUERY_TIMEOUT, docker.list_images(Some(options))).await.unwrap_or_default();
         let repository = |name: &str| ImageName::parse(name).map(|name| name.canonical_repository());
         let own = repository(image);
-        images.order_by_key(|it| {
+        images.sort_by_key(|it| {
             (it.repo_tags.iter().all(|tag| repository(tag) != own), std::cmp::Reverse(it.created))
         });
         let mut count = 0;

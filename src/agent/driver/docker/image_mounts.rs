@@ -15,7 +15,6 @@ use super::engine::CallError;
 use super::image_volumes::{VolumeRecord, add_records};
 use super::{DockerDriver, create};
 use crate::driver::task_dir::SANDBOX;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::container::parameter::DockerParameter;
 use platformd_core::domain::image_volume::ImageVolumeUsage;
 use platformd_core::domain::{TaskLaunch, VolumeSource};
@@ -95,7 +94,7 @@ pub(super) fn kept_paths(launch: &TaskLaunch, declared: &[String]) -> Vec<String
         };
         paths.retain(|path| path != Path::new(&target));
     }
-    paths.order();
+    paths.sort();
     paths.dedup();
     paths.iter().map(|path| path.display().to_string()).collect()
 }
@@ -249,7 +248,7 @@ impl DockerDriver {
             }
         }
         volumes.save(&records).await?;
-        dirs.order_by(|a, b| a.path.cmp(&b.path));
+        dirs.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(dirs)
     }
 

@@ -19,7 +19,6 @@ use super::image_mounts::kept_paths;
 use super::{container_name, has_ended, has_run};
 use crate::driver::image_store::ImageVolumeStore;
 use platformd_base::env::{self, fs};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::image_volume::{
     IMAGE_VOLUMES_MAX, ImageVolume, ImageVolumeStatus, ImageVolumeUsage,
 };
@@ -107,7 +106,7 @@ impl ImageVolumes {
         launch: &TaskLaunch,
     ) -> Result<Vec<TaskId>, CallError> {
         let mut candidates: Vec<_> = records.iter().rev().filter(|it| it.is_for(launch)).collect();
-        candidates.order_by_key(|it| {
+        candidates.sort_by_key(|it| {
             (it.task != launch.task, !is_same_instance(&it.task, &launch.task), it.volume.usage)
         });
         let mut tasks = Vec::new();
@@ -133,7 +132,7 @@ impl ImageVolumes {
 
     pub(super) async fn on_task_removed(&self, task: &TaskId) {
         let mut records = self.records.lock().await;
-        records.order_by_key(|record| record.task == *task);
+        records.sort_by_key(|record| record.task == *task);
         for record in
             records.iter_mut().filter(|it| it.task == *task && it.volume.usage == ImageVolumeUsage::Mounted)
         {

@@ -5,7 +5,7 @@ use std::path::Path;
 use bollard::models::{ContainerInspectResponse, ContainerState};
 
 use crate::driver::rotation;
-use platformd_core::domain::{Sorting as _, Timestamp};
+use platformd_core::domain::Timestamp;
 
 /// Docker's value for an unset time.
 pub(super) const UNSET_TIME: &str = "0001-01-01T00:00:00Z";
@@ -38,6 +38,6 @@ pub(super) fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {
         .flat_map(|networks| networks.values().filter_map(|network| network.ip_address.clone()))
         .filter(|address| !address.is_empty())
         .collect();
-    found.order();
+    found.sort();
     found
 }

@@ -70,7 +70,6 @@ use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, 
 use crate::driver::CheckExit;
 use crate::proxy::ResolverClient;
 use platformd_base::env;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::stored_image::is_in_cluster_registry;
 use platformd_core::domain::{
     AgentId, CheckCommand, ImageName, LaunchContainer, TaskId, TaskLaunch, Timestamp,
@@ -429,7 +428,7 @@ impl DockerDriver {
         self.remove_unused_networks().await;
         let mut handles: Vec<TaskHandle> =
             containers.into_iter().filter_map(|container| self.own_handle(container)).collect();
-        handles.order_by(|a, b| a.task.cmp(&b.task));
+        handles.sort_by(|a, b| a.task.cmp(&b.task));
         Ok(handles)
     }
 

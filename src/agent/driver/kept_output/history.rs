@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use super::{Entry, app_part, decode_entry};
 use crate::driver::deletion_note;
 use crate::past_lines::{PastLine, Selection, Source, modified_at};
-use platformd_core::domain::{AppId, Sorting as _, Timestamp};
+use platformd_core::domain::{AppId, Timestamp};
 use platformd_core::protocol::logs::{LineFilter, NO_SUBJECT};
 
 /// Of one response. Each is an open file.
@@ -37,7 +37,7 @@ fn files(dir: &Path, is_wanted: impl Fn(&AppId) -> bool) -> Vec<(Timestamp, AppI
     };
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.filter_map(|entry| describe(entry.path())).collect();
-    files.order_by_key(|(at, ..)| Reverse(*at));
+    files.sort_by_key(|(at, ..)| Reverse(*at));
     files
 }
 

@@ -9,7 +9,6 @@ use crate::context::Context;
 use crate::mesos::wire::{MesosError, master_info};
 use platformd_base::env;
 use platformd_base::store::View;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{ANY_ROLE, AgentId, Reserved, ResourceKind, Resources, Timestamp, role};
 use platformd_core::mesos::{self, Id, TaskState, operator};
 use platformd_core::scheduler::{IneligibleAgents, IneligibleReason};
@@ -131,7 +130,7 @@ impl Cluster {
     pub(super) fn agents(&self) -> Vec<operator::Agent> {
         // Several frameworks may be offered the same resources, so only the latest offer of an agent counts.
         let mut offers: Vec<_> = self.activity.offers.iter().collect();
-        offers.order_by_key(|offer| offer.offered_at);
+        offers.sort_by_key(|offer| offer.offered_at);
         let offers: BTreeMap<&AgentId, _> =
             offers.into_iter().map(|offer| (&offer.agent.id, offer)).collect();
         let agent = |row: &AgentRow| {

@@ -14,7 +14,6 @@ use crate::extract::Query;
 use crate::http::headers::JSON;
 use crate::mesos::wire::MesosError;
 use platformd_core::domain::ANY_ROLE;
-use platformd_core::domain::Sorting as _;
 use platformd_core::mesos::endpoints::{self as json, fields, list, merged};
 use platformd_core::mesos::{self, Id, Json, Nanoseconds, Task, TaskState, operator};
 
@@ -344,7 +343,7 @@ pub(in crate::mesos) async fn tasks(
         let mut tasks: Vec<Task> = wanted.collect();
         let time =
             |task: &Task| task.statuses.first().and_then(|status| status.timestamp).unwrap_or_default();
-        tasks.order_by(|a, b| time(a).total_cmp(&time(b)));
+        tasks.sort_by(|a, b| time(a).total_cmp(&time(b)));
         if query.get("order") != Some("asc") {
             tasks.reverse();
         }

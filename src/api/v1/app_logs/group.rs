@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::{INSTANCES_MAX, select_tasks};
 use crate::error::ApiError;
 use crate::extract::Query;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId};
 use platformd_core::state::ClusterState;
 
@@ -51,7 +50,7 @@ impl Group {
         let of_apps = self.apps().filter_map(|app| select_tasks(state, app, query).ok());
         let mut tasks: Vec<(usize, TaskId)> =
             of_apps.flat_map(|(tasks, _)| tasks.into_iter().enumerate()).collect();
-        tasks.order_by_key(|(position, _)| *position);
+        tasks.sort_by_key(|(position, _)| *position);
         let (id, mut notes) = (&self.id, Vec::new());
         if tasks.is_empty() && query.flag("follow", false) {
             notes.push(format!("no instance of {id} is running; waiting for one"));

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::v1::agent_client::{self, AGENTS_ASKED_MAX};
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{AgentInfo, AppId, Sorting as _, TaskId, Timestamp};
+use platformd_core::domain::{AgentInfo, AppId, TaskId, Timestamp};
 use platformd_core::protocol::logs::NO_SUBJECT;
 use platformd_core::state::{AgentAvailability, AgentRow};
 
@@ -46,7 +46,7 @@ pub(super) async fn ask_agents(
     let request = format!("{request}&path={path}");
     let mut agents: Vec<Arc<AgentRow>> =
         context.store().snapshot().agents.values().filter(|row| is_asked(&row.info)).cloned().collect();
-    agents.order_by_key(|row| row.availability != AgentAvailability::Registered);
+    agents.sort_by_key(|row| row.availability != AgentAvailability::Registered);
     let (mut outputs, mut notes) = (Vec::new(), Vec::new());
     for answer in join_all(agents.iter().take(AGENTS_ASKED_MAX).map(|row| ask(context, row, &request))).await
     {

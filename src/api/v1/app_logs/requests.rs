@@ -53,7 +53,7 @@ fn describe_omitted(state: &ClusterState, id: &AppId) -> Result<Option<String>, 
     if specs.is_empty() {
         return Err(ApiError::missing_app(id));
     }
-    specs.retain(|spec| spec.has_counted_requests(state.level()));
+    specs.retain(|spec| spec.has_counted_requests());
     let all_log =
         |requests: LoggedRequests| specs.iter().all(|spec| spec.request_logging().requests == requests);
     Ok(if specs.is_empty() {

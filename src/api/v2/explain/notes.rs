@@ -1,7 +1,6 @@
 //! What `explain` says about the service ports, host names and certificates of an app.
 
 use crate::context::Context;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, PortProtocol, RunSpec, validate};
 use platformd_core::endpoints::{Ingresses, PortConflict, RoutingTable};
 use platformd_core::state::ClusterState;
@@ -30,10 +29,7 @@ const KNOWN_LB_LABELS: [&str; 9] = [
 /// Notes on service ports that another app uses or on which proxies do not listen, and on instances that cannot
 /// stop because a proxy may still send them requests. A standby reports only the port conflicts.
 pub(super) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
-    let ports = state
-        .current(app)
-        .map(|app_version| app_version.spec.routed_ports(state.level()))
-        .unwrap_or_default();
+    let ports = state.current(app).map(|app_version| app_version.spec.routed_ports()).unwrap_or_default();
     let table = RoutingTable::of_app(state, app);
     let conflicts = table.conflicts().filter(|conflict| conflict.app == app && conflict.group.is_none()).map(
         |conflict| {
@@ -120,6 +116,6 @@ fn marathon_lb_notes(spec: &RunSpec, ingresses: &Ingresses) -> Vec<String> {
 pub(super) fn certificate_notes(context: &Context, app: &AppId) -> Vec<String> {
     let state = context.store().snapshot();
     let mut hosts = host_statuses(&state, [app], context.now());
-    hosts.order_by_key(|status| !status.needs_attention());
+    hosts.sort_by_key(|status| !status.needs_attention());
     hosts.iter().filter_map(HostStatus::note).take(CERTIFICATE_NOTES_MAX).collect()
 }

@@ -55,6 +55,20 @@ fn follows_agents_that_join_and_match_constraints() {
 }
 
 #[test]
+fn agent_that_is_too_old_keeps_its_tasks_and_gets_no_others() {
+    let mut cluster = TestCluster::with_agents(2);
+    cluster.deploy(&logs());
+    settle(&mut cluster);
+    let before = cluster.counted_instances("/logs");
+    cluster.record(vec![an_agent("a1").level(crate::domain::Level::V0_3).register()]);
+    cluster.deploy(&an_app("/web").cpus(0.1).instances(4));
+    settle(&mut cluster);
+    assert_eq!(cluster.counted_instances("/logs"), before);
+    let tasks_on = |agent| cluster.state.live_instances_on(&AgentId::new(agent)).count();
+    assert_eq!((tasks_on("a1"), tasks_on("a2")), (1, 5));
+}
+
+#[test]
 fn keeps_instance_of_returned_agent_and_replaces_outdated_one() {
     let mut cluster = TestCluster::with_agents(2);
     cluster.deploy(&logs());

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::unmet_requirement::{UnmetRequirement, list};
 use super::{AgentGroup, InfeasibleAgent, group_by_reason, pluralize};
-use crate::domain::Sorting as _;
 use crate::domain::{ANY_ROLE, AgentId, AppVersion, Millionths, ResourceKind, RunSpec, Scalar};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{IneligibleReason, ports};
@@ -16,29 +15,6 @@ pub struct Suggestion {
     pub text: String,
     /// How many of the present agents it makes eligible.
     pub agents: usize,
-    pub remedy: Remedy,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    LowerResource {
-        kind: ResourceKind,
-        from: Scalar,
-        to: Scalar,
-    },
-    LowerHealthCapacity {
-        from: Millionths,
-        to: Millionths,
-    },
-    /// With its position.
-    DropConstraint(usize),
-    /// Instead of these fixed ones.
-    AnyPorts(Vec<u16>),
-    RestoreAgents,
-    RaiseQuota,
-    UseImage,
-    /// With what it needs besides resources.
-    AddAgent(Vec<String>),
 }
 
 /// At most one suggestion per unmet requirement, sorted by the number of agents that it makes eligible, largest first. The last
@@ -66,7 +42,7 @@ pub(super) fn suggestions(
     let groups = group_by_reason(&close).into_iter().filter(is_useful);
     let mut found: Vec<Suggestion> = groups.filter_map(|group| app.suggestion(&group)).collect();
     found.extend(stop_first.clone());
-    found.order_by_key(|suggestion| Reverse(suggestion.agents));
+    found.sort_by_key(|suggestion| Reverse(suggestion.agents));
     let add_agent = another_agent_helps.then(|| add_agent(&app_version.spec, requirements));
     found.into_iter().chain(add_agent).collect()
 }
@@ -112,7 +88,7 @@ impl App<'_> {
             "Lower minimumHealthCapacity from {current} to {lower}, so that an outdated instance stops first: {} would fit.",
             pluralize(agents, "agent", "agents")
         );
-        Some(Suggestion { text, agents, remedy: Remedy::LowerHealthCapacity { from, to } })
+        Some(Suggestion { text, agents })
     }
 
     /// Suggests a lower amount of a resource, assuming that smaller instances also replace the running ones.
@@ -140,7 +116,7 @@ impl App<'_> {
         let would_fit = pluralize(agents, "agent", "agents");
         let name = kind.as_str();
         let text = format!("Lower {name} from {requested} to {max}{condition}: {would_fit} would fit.");
-        Some(Suggestion { text, agents, remedy: Remedy::LowerResource { kind, from: requested, to: max } })
+        Some(Suggestion { text, agents })
     }
 
     /// A change for agents with the same unmet requirement.
@@ -148,48 +124,30 @@ impl App<'_> {
         let (first_agent, first) = *group.first()?;
         let agents = group.len();
         let would_fit = format!("{} would fit", pluralize(agents, "agent", "agents"));
-        let (remedy, text) = match first {
+        let text = match first {
             UnmetRequirement::Quota(exceeded) => {
                 let pending = self.state.app_instances(&self.app_version.app).filter(|row| row.is_pending());
                 let limit = pending.fold(exceeded.used, |sum, _| sum.plus(exceeded.requested));
                 let (role, name) = (&exceeded.role, exceeded.kind.as_str());
                 let role = if role == ANY_ROLE { "\"*\"" } else { role.as_str() };
-                (
-                    Remedy::RaiseQuota,
-                    format!(
-                        "Raise the quota with 'platformd quota set {role} --{name} {limit}': {would_fit}."
-                    ),
-                )
+                format!("Raise the quota with 'platformd quota set {role} --{name} {limit}': {would_fit}.")
             }
-            UnmetRequirement::CannotStartProcesses => (
-                Remedy::UseImage,
-                format!("Give the app an image, or start an agent with --runtime auto: {would_fit}."),
-            ),
+            UnmetRequirement::CannotStartProcesses => {
+                format!("Give the app an image, or start an agent with --runtime auto: {would_fit}.")
+            }
             UnmetRequirement::Ineligible(IneligibleReason::Draining | IneligibleReason::Drained) => {
                 let noun = if agents == 1 { "agent" } else { "agents" };
                 let name = if agents == 1 { first_agent.info.hostname.as_str() } else { "NAME" };
-                (
-                    Remedy::RestoreAgents,
-                    format!(
-                        "{agents} {} {noun} would fit: run 'platformd agents activate {name}'.",
-                        first.name()
-                    ),
-                )
+                format!("{agents} {} {noun} would fit: run 'platformd agents activate {name}'.", first.name())
             }
             UnmetRequirement::Unreachable { .. } | UnmetRequirement::Ineligible(_) => {
                 let them = if agents == 1 { "it" } else { "them" };
                 let noun = if agents == 1 { "agent" } else { "agents" };
-                (
-                    Remedy::RestoreAgents,
-                    format!("{agents} {} {noun} would fit. Restore {them}, or wait.", first.name()),
-                )
+                format!("{agents} {} {noun} would fit. Restore {them}, or wait.", first.name())
             }
             UnmetRequirement::Constraint { position, .. } => {
                 let constraint = self.app_version.spec.constraints.get(*position)?;
-                (
-                    Remedy::DropConstraint(*position),
-                    format!("Relax or remove the constraint {constraint}: {would_fit}."),
-                )
+                format!("Relax or remove the constraint {constraint}: {would_fit}.")
             }
             UnmetRequirement::Resource { .. } => return self.lower_resource(group),
             UnmetRequirement::FixedPorts { .. } => {
@@ -201,14 +159,11 @@ impl App<'_> {
                 };
                 let ports: BTreeSet<u16> = group.iter().flat_map(|(_, unmet)| unavailable(unmet)).collect();
                 let ports: Vec<u16> = ports.into_iter().collect();
-                (
-                    Remedy::AnyPorts(ports.clone()),
-                    format!("Request any free host port (0) instead of {}: {would_fit}.", list(&ports)),
-                )
+                format!("Request any free host port (0) instead of {}: {would_fit}.", list(&ports))
             }
             _ => return None,
         };
-        Some(Suggestion { text, agents, remedy })
+        Some(Suggestion { text, agents })
     }
 }
 
@@ -241,20 +196,10 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> Suggestion {
     let any = ports::dynamic_count(&requirements.ports);
     needs.extend((any > 0).then(|| pluralize(any, "host port", "host ports")));
     needs.extend(requirements.capabilities.containers.then(|| "Docker".to_owned()));
-    let processor = requirements.capabilities.architecture.map(|it| format!("the architecture {it}"));
-    needs.extend(processor.clone());
+    needs.extend(requirements.capabilities.architecture.map(|it| format!("the architecture {it}")));
     let constraints = if spec.constraints.is_empty() { "" } else { " that satisfies the constraints" };
-    let engine = requirements.capabilities.containers.then(|| "a Docker engine".to_owned());
-    let facts = engine
-        .into_iter()
-        .chain(processor)
-        .chain(fixed.iter().map(|port| format!("host port {port} among its ports")));
     let text = format!("Add an agent{constraints} with {}.", needs.join(", "));
-    Suggestion {
-        text,
-        agents: 0,
-        remedy: Remedy::AddAgent(facts.chain(spec.constraints.iter().map(ToString::to_string)).collect()),
-    }
+    Suggestion { text, agents: 0 }
 }
 
 #[cfg(test)]

@@ -75,7 +75,6 @@ impl Session {
                 let assignments = self.unneeded_tasks(&view).stop_orphaned(&tasks);
                 self.assign(&view, assignments, false).await
             }
-            FromAgent::UnusedVolumes { .. } => Ok(()),
             FromAgent::Volumes { volumes } => {
                 self.volumes.set_report(volumes);
                 self.reconcile_volumes(&self.store.snapshot()).await

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use platformd_core::domain::{AgentId, AppId};
 use platformd_core::endpoints::ClosedPort;
+use platformd_core::responses::agents::summarize_hostnames;
 use platformd_core::state::ClusterState;
 
 /// Agents whose proxies do not listen on a service port, with the reason.
@@ -39,17 +40,4 @@ pub(super) fn closed_port_notes(
         Some((app.clone(), closed_port_note(state, &closed, *port)?))
     };
     closed.keys().filter_map(note).collect()
-}
-
-/// The host name of the first agent, and the number of others.
-pub fn summarize_hostnames<'a>(
-    state: &ClusterState,
-    mut agents: impl Iterator<Item = &'a AgentId>,
-) -> Option<String> {
-    let first = hostname(state, agents.next()?).to_owned();
-    Some(match agents.count() {
-        0 => first,
-        1 => format!("{first} (and 1 more agent)"),
-        others => format!("{first} (and {others} more agents)"),
-    })
 }

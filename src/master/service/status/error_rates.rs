@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     AppId, ERRORS_MIN, ErrorRate, MAX_ERROR_PERCENT, RolloutPhase, SpecVersion, Timestamp, VersionErrorRates,
 };
@@ -49,7 +48,7 @@ pub fn periods_around_upgrade(
 
 pub(super) fn problems(state: &ClusterState, errors: &RequestErrors) -> Vec<Problem> {
     let mut apps: Vec<&AppErrors> = errors.apps.iter().collect();
-    apps.order_by_key(|it| std::cmp::Reverse(it.recent.with_abandoned().errors));
+    apps.sort_by_key(|it| std::cmp::Reverse(it.recent.with_abandoned().errors));
     let problem = |AppErrors { app, recent, around_upgrade }: &AppErrors| {
         // The proxies answer for a stopped app with 503.
         let current = state.current(app).filter(|current| current.spec.instances > 0)?;

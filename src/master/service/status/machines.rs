@@ -8,7 +8,7 @@ use super::KnownMaster;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::{DiskInfo, MachineInfo, VolumeSize};
 use platformd_core::domain::machine_usage::{DirectoryKind, DirectoryUsage, MachineUsage, TreeSize};
-use platformd_core::domain::{AgentId, InstanceId, Sorting as _, VolumeStatus, format_size};
+use platformd_core::domain::{AgentId, InstanceId, VolumeStatus, format_size};
 use platformd_core::state::{AgentAvailability, ClusterState};
 
 const PROBLEMS_MAX: usize = 20;
@@ -130,7 +130,7 @@ impl Machine<'_> {
         let (capacity, unit) = if lacks_inodes { (inodes, "inodes") } else { (bytes, "space") };
         let mut consumers = self.consumers(state, disk);
         consumers.retain(|it| amount(it) > capacity.used / 100);
-        consumers.order_by_key(|it| Reverse(amount(it)));
+        consumers.sort_by_key(|it| Reverse(amount(it)));
         let largest: Vec<String> = consumers
             .iter()
             .take(CONSUMERS_MAX)

@@ -21,7 +21,7 @@ mod volume_backups;
 use std::collections::BTreeMap;
 
 use self::closed_ports::closed_port_notes;
-pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames};
+pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname};
 pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_around_upgrade};
 pub use self::machines::machine_infos;
 pub use self::masters::KnownMaster;
@@ -35,11 +35,11 @@ use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::CpusAndMemory;
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::planner::unready_reason;
+pub use platformd_core::responses::agents::summarize_hostnames;
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
@@ -142,7 +142,7 @@ fn status(
         status.apps_not_listening += usize::from(app.ready == app.desired && not_listening > 0);
     }
     apps.retain(|app| app.problem.is_some());
-    apps.order_by_key(|app| app.problem);
+    apps.sort_by_key(|app| app.problem);
     status.problems_left_out = left_out.len();
     for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
         status.problems_left_out += usize::from(code.is_urgent_for_app());

@@ -10,7 +10,6 @@ use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::secrets::SecretStorage;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp, VolumeStatus, format_size,
 };
@@ -46,7 +45,7 @@ const HOSTS_MAX: usize = 10;
 
 /// The masters whose clocks differ from the median. Of two masters, either may be wrong, so the message names both.
 pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Problem> {
-    clocks.order_by_key(|(_, time)| *time);
+    clocks.sort_by_key(|(_, time)| *time);
     let Some((reference, median)) = clocks.get(clocks.len() / 2).cloned() else { return Vec::new() };
     let notice = |(master, time): (String, Timestamp)| {
         let (difference, direction) =

@@ -264,7 +264,7 @@ fn validated(id: &AppId, spec: &RunSpec) -> Outcome {
     Ok(format!(
         "{:?} {:?} {}",
         spec.networks,
-        (spec.routed_ports(platformd::domain::Level::LATEST), spec.port_hosts()),
+        (spec.routed_ports(), spec.port_hosts()),
         spec.named_ports(id).len()
     ))
 }
