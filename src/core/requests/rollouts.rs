@@ -1,10 +1,9 @@
 //! Warns about upgrades that cannot be judged.
 
 use crate::domain::RunSpec;
-use crate::state::ClusterState;
 
 /// A warning if an upgrade to `spec` is judged by its requests, but proxies cannot see those of some ports.
-pub(super) fn unjudged_ports(state: &ClusterState, spec: &RunSpec) -> Option<String> {
+pub(super) fn unjudged_ports(spec: &RunSpec) -> Option<String> {
     let mut ports = spec.routed_ports();
     ports.retain(|port| !port.mode.has_requests() && spec.upgrade.options.judges_requests());
     let first = ports.first()?.index;

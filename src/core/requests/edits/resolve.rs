@@ -112,7 +112,7 @@ impl Resolver<'_> {
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
         let is_released = is_replaced && source == SpecSource::Edited && !spec.dependencies.is_empty();
         if is_replaced && current.is_some() {
-            warnings.extend(rollouts::unjudged_ports(state, &spec));
+            warnings.extend(rollouts::unjudged_ports(&spec));
         }
         // A rollback that leaves an app in its new version must finish that upgrade.
         let is_resumed = matches!(edit, Edit::Restore { .. })
