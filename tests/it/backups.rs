@@ -109,7 +109,7 @@ fn recovers_and_backs_up_data_of_earlier_releases() {
     if !platformd::testkit::has_programs(&["xz"]) {
         return;
     }
-    for release in ["fcb3dba", "a0f98b4", "b97b1a4", "123edd4"] {
+    for release in ["fcb3dba", "a0f98b4", "b97b1a4", "123edd4", "9b1a8ac4", "9b1a8ac4-from-123edd4"] {
         let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release);
         let dir = tempfile::tempdir().unwrap();
         let mut tar = std::process::Command::new("tar");

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::recording;
+use super::unpack;
 use crate::spawned::{Process, eventually, free_addresses, get, kill_tasks_below, platformd};
 
 /// Has the containers and volumes of the projects, in recordings from 0.3.0 on. It is too small for the other apps.
@@ -39,10 +38,7 @@ pub struct RecordedCluster {
 impl RecordedCluster {
     /// Starts the master, and waits until it leads.
     pub fn open(release: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xpJf"]).arg(recording(release, "data.tar.xz")).current_dir(dir.path());
-        assert!(tar.status().unwrap().success(), "{tar:?}");
+        let dir = unpack(release, "data.tar.xz");
         let [api, https, cluster] = <[String; 3]>::try_from(free_addresses(3)).unwrap();
         let mut this =
             Self { api: api.clone(), https, cluster: cluster.clone(), processes: BTreeMap::new(), dir };

@@ -4,10 +4,10 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value};
 
 use super::cluster::{PROJECT_AGENT, RecordedCluster};
-use super::recording;
+use super::{recording, removed};
 use crate::spawned::eventually;
 
-/// Every recorded field has an equal value. Answers may have further fields.
+/// Every recorded field has an equal value, unless it is [`removed`]. Answers may have further fields.
 pub fn check_answers(cluster: &RecordedCluster, release: &str) {
     let text = std::fs::read_to_string(recording(release, "answers.json")).unwrap();
     let answers: Map<String, Value> = serde_json::from_str(&text).unwrap();
@@ -15,10 +15,25 @@ pub fn check_answers(cluster: &RecordedCluster, release: &str) {
     for (path, mut recorded) in answers {
         // Each election adds entries to the log.
         recorded.as_object_mut().map(|fields| fields.remove("index"));
+        drop_removed_fields(&path, "", &mut recorded);
         let found = eventually(&format!("the master answers {path}"), || cluster.get(&path));
         compare(&format!("{path} "), &recorded, Some(&found), &mut differences);
     }
     assert!(differences.is_empty(), "answers differ from those of {release}:\n{}", differences.join("\n"));
+}
+
+fn drop_removed_fields(request: &str, path: &str, value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.retain(|name, field| {
+            let path = format!("{path}.{name}");
+            drop_removed_fields(request, &path, field);
+            !removed::is_field(request, &path)
+        }),
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| drop_removed_fields(request, &format!("{path}[]"), item));
+        }
+        _ => {}
+    }
 }
 
 fn compare(path: &str, recorded: &Value, found: Option<&Value>, differences: &mut Vec<String>) {
@@ -70,7 +85,7 @@ pub fn check_agent_returns(cluster: &mut RecordedCluster) -> String {
         |cluster: &RecordedCluster, name: &str, path: &str| cluster.get(path)?[name].as_array().cloned();
     let old_tasks = list(cluster, "tasks", "/v2/tasks").unwrap();
     let old_agents = list(cluster, "agents", "/v1/agents").unwrap();
-    // The recordings leave out the volumes of this agent, without which their apps would rightly wait.
+    // Recordings before 0.4.0 leave out the volumes of this agent, without which their apps would rightly wait.
     for volume in list(cluster, "volumes", "/v1/volumes").unwrap() {
         if volume["hostname"] == "node-a" && volume["status"] == "inUse" {
             let dir = format!("node-a/volumes/{}/data", volume["id"].as_str().unwrap());

@@ -1,23 +1,21 @@
-//! Every line in `interfaces.txt` of a release still holds. The first word of a line says what it records.
+//! Every line in `interfaces.txt` of the last release still holds, unless it is [`removed`]. The first word of a line says
+//! what it records.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Args as _;
 use platformd::settings::{AgentFlags, DevFlags, MasterFlags};
-use platformd::telemetry::{deprecated, metrics};
+use platformd::telemetry::metrics;
 use serde_json::Value;
 
 use super::cluster::RecordedCluster;
-use super::recording;
+use super::{LAST_RELEASE, recording, removed};
 use crate::spawned::{DEADLINE, Response, eventually, get, http, platformd};
 
-/// Fields of fcb3dba that later releases do not send; see `docs/reference/compatibility.md`.
-const EXCEPTIONS: [&str; 3] = [".queue[].role", ".runnersUp[].", ".held[]."];
-
 /// The words of each line.
-fn lines(release: &str) -> Vec<Vec<String>> {
-    let text = std::fs::read_to_string(recording(release, "interfaces.txt")).unwrap();
+fn lines() -> Vec<Vec<String>> {
+    let text = std::fs::read_to_string(recording(LAST_RELEASE, "interfaces.txt")).unwrap();
     text.lines().map(|line| line.split(' ').map(str::to_owned).collect()).collect()
 }
 
@@ -28,8 +26,12 @@ fn missing(lines: &[Vec<String>], mut holds: impl FnMut(&[&str]) -> bool) -> Vec
 }
 
 #[track_caller]
-fn expect_none(release: &str, missing: &[String]) {
-    assert!(missing.is_empty(), "{release} has these, and this version does not:\n{}", missing.join("\n"));
+fn expect_none(missing: &[String]) {
+    assert!(
+        missing.is_empty(),
+        "{LAST_RELEASE} has these, and this version does not:\n{}",
+        missing.join("\n")
+    );
 }
 
 /// The words that a command prints, without punctuation.
@@ -62,13 +64,14 @@ fn unlisted_variables(command: &[&str]) -> Vec<String> {
     flags.get_arguments().filter_map(|flag| Some(flag.get_env()?.to_str()?.to_owned())).collect()
 }
 
-pub fn check_without_cluster(release: &str) {
+#[test]
+fn keeps_commands_settings_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("unknown.toml");
     let (mut helps, mut keys) = (BTreeMap::new(), BTreeMap::new());
     let mut help = |command: &[&str]| helps.entry(command.join(" ")).or_insert_with(|| help(command)).clone();
     let document: Value = serde_json::from_str(platformd::api::openapi()).unwrap();
-    let missing = missing(&lines(release), |line| match line {
+    let missing = missing(&lines(), |line| match line {
         ["command", _, command @ ..] => help(command).is_some(),
         ["flag" | "variable", _, command @ .., name] => {
             help(command).is_some_and(|all| all.iter().any(|it| it == name))
@@ -88,9 +91,9 @@ pub fn check_without_cluster(release: &str) {
             });
             known.iter().any(|it| it == key)
         }
-        ["metric", name, kind, labels @ ..] => metrics::TABLE.iter().chain(deprecated::TABLE).any(|metric| {
-            // The deprecated label is not in the table. A `series` line checks it.
-            let has_label = |label: &&str| metric.labels.contains(label) || *label == "presence";
+        ["metric", name, ..] if removed::is_metric(name) => true,
+        ["metric", name, kind, labels @ ..] => metrics::TABLE.iter().any(|metric| {
+            let has_label = |label: &&str| metric.labels.contains(label) || removed::is_label(name, label);
             (metric.name, metric.kind.as_str()) == (*name, *kind) && labels.iter().all(has_label)
         }),
         ["operation", method, path, parameters @ ..] => {
@@ -98,20 +101,23 @@ pub fn check_without_cluster(release: &str) {
             known
                 .is_some_and(|known| parameters.iter().all(|name| known.iter().any(|it| it["name"] == *name)))
         }
+        ["schema", name, ..] if removed::is_schema(name) => true,
         ["schema", name, fields @ ..] => {
             let schema = &document["components"]["schemas"][*name];
-            schema.is_object() && fields.iter().all(|field| schema["properties"].get(field).is_some())
+            let has =
+                |field: &&str| schema["properties"].get(field).is_some() || removed::is_property(name, field);
+            schema.is_object() && fields.iter().all(has)
         }
         // These need a cluster.
         ["response" | "field" | "series" | "route", ..] => true,
         _ => panic!("unknown line {line:?}"),
     });
-    expect_none(release, &missing);
+    expect_none(&missing);
 }
 
 /// Fields and metrics. Repeats the requests until the cluster has come to rest.
-pub fn check_responses(cluster: &RecordedCluster, release: &str, agent: &str) {
-    let lines = lines(release);
+pub fn check_responses(cluster: &RecordedCluster, agent: &str) {
+    let lines = lines();
     let address = |role: &str| if role == "master" { cluster.api.as_str() } else { agent };
     let is_checked = |line: &Vec<String>| ["response", "field", "series"].contains(&line[0].as_str());
     let lines: Vec<Vec<String>> = lines.into_iter().filter(is_checked).collect();
@@ -128,10 +134,9 @@ pub fn check_responses(cluster: &RecordedCluster, release: &str, agent: &str) {
                     answer.is_some_and(|answer| answer.status == 200)
                 }
                 ["field", path, kind] => {
-                    let is_exempt =
-                        release == "fcb3dba" && EXCEPTIONS.iter().any(|it| format!("{path}.").contains(it));
-                    is_exempt || has_field(&body, path, kind)
+                    removed::is_field(&group[0][3], path) || has_field(&body, path, kind)
                 }
+                ["series", _, name, ..] if removed::is_metric(name) => true,
                 ["series", role, name, labels @ ..] => {
                     let page = pages
                         .entry((*role).to_owned())
@@ -152,7 +157,7 @@ pub fn check_responses(cluster: &RecordedCluster, release: &str, agent: &str) {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    expect_none(release, &all_missing);
+    expect_none(&all_missing);
 }
 
 /// `path` is like `.agents[].id`, where `[]` is any element. A field that was `null` may have any type.
@@ -180,12 +185,14 @@ fn has_field(value: &Value, path: &str, kind: &str) -> bool {
 
 fn has_series(page: &str, name: &str, labels: &[&str]) -> bool {
     let mut series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-    series.any(|line| labels.iter().all(|label| line.contains(&format!("{label}=\""))))
+    let has =
+        |line: &str, label: &str| line.contains(&format!("{label}=\"")) || removed::is_label(name, label);
+    series.any(|line| labels.iter().all(|label| has(line, label)))
 }
 
 /// Sends each request without a body, which changes the cluster.
-pub fn check_routes(cluster: &RecordedCluster, release: &str, agent: &str) {
-    let missing = missing(&lines(release), |line| match line {
+pub fn check_routes(cluster: &RecordedCluster, agent: &str) {
+    let missing = missing(&lines(), |line| match line {
         // No route of an agent has this method, so a known path gives 405.
         ["route", "agent", path] => http(agent, "PATCH", path, &[], "").unwrap().status == 405,
         ["route", "master", method, path] => {
@@ -199,5 +206,5 @@ pub fn check_routes(cluster: &RecordedCluster, release: &str, agent: &str) {
         }
         _ => true,
     });
-    expect_none(release, &missing);
+    expect_none(&missing);
 }

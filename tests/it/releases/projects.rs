@@ -9,18 +9,17 @@ use platformd::raft::backup::Backup;
 use platformd::testkit::has_programs;
 use serde_json::{Value, json};
 
-use super::GROUPS;
 use super::cluster::{PROJECT_AGENT, RecordedCluster};
+use super::{GROUPS, has_releases};
 use crate::spawned::{apply, eventually, get, http};
 
-/// Starts no recorded task, so it can run beside the other test of this recording.
-pub fn check_projects(release: &str) {
+/// Starts no recorded task, so it can run beside the other tests of this recording.
+pub fn opens_projects(release: &str) {
     let mut cluster = RecordedCluster::open(release);
     check_settings(&cluster);
     for group in GROUPS {
         check_image(&cluster, group);
-        // The same files would restart nothing.
-        cluster.run(&["deploy", group, "--name", &format!("{group}/shop"), "--dry-run", "--exit-code"]);
+        check_same_files(&cluster, release, group);
     }
     check_task_records(&mut cluster);
     let agent = start_agent_without_tasks(&mut cluster);
@@ -36,7 +35,7 @@ pub fn check_projects(release: &str) {
 }
 
 /// The master decrypts the password of the store, and the agent restores the volumes as they were before their last file.
-pub fn check_volume_backups(release: &str) {
+pub fn restores_volumes(release: &str) {
     if !has_programs(&["restic"]) {
         return;
     }
@@ -77,6 +76,20 @@ pub fn check_volume_backups(release: &str) {
     }
 }
 
+/// The same files would change nothing. A project of 0.3.0 gains options, but that restarts nothing.
+fn check_same_files(cluster: &RecordedCluster, release: &str, group: &str) {
+    let deploy = ["deploy", group, "--name", &format!("{group}/shop"), "--dry-run"];
+    if has_releases(release) {
+        cluster.run(&[deploy.as_slice(), &["--exit-code"]].concat());
+        return;
+    }
+    let preview = String::from_utf8(cluster.run(&deploy)).unwrap();
+    for service in ["db", "migrate", "web"] {
+        let kept = ["unchanged", "would be changed"].map(|it| format!("/{group}/shop/{service}: {it}"));
+        assert!(preview.lines().any(|line| kept.iter().any(|it| it == line)), "{preview}");
+    }
+}
+
 /// The first steps of `docs/operations/disaster-recovery.md`.
 fn check_state_in_store(cluster: &RecordedCluster) {
     let mut restic = Command::new("restic");
@@ -105,7 +118,9 @@ fn check_settings(cluster: &RecordedCluster) {
         let mut files = fs::read_dir(cluster.path("scheduled")).ok()?.flatten();
         files.find_map(|file| Backup::decode(&fs::read(file.path()).ok()?).ok())
     });
-    assert_eq!(backup.state.project_volumes.len(), GROUPS.len());
+    let shops =
+        backup.state.project_volumes.iter().filter(|(project, _)| project.as_str().ends_with("/shop"));
+    assert_eq!(shops.count(), GROUPS.len());
     let mut value = 0;
     eventually("the audit log has a change", || {
         value += 1;

@@ -1,20 +1,20 @@
 #!/usr/bin/env python3
 """Records a release, for the tests in `tests/it/releases`.
 
-Usage: record.py COMMIT BINARY
+Usage: record.py COMMIT BINARY [EARLIER]
 
 BINARY must be built from COMMIT. Runs a small cluster for some minutes, in namespaces with their own network, host name
 and Docker engine, and writes to the directory COMMIT beside this script:
 
-data.tar.xz     data directories of the master (a snapshot and a log) and of one agent; from 0.2.0 on also a backup,
-                logins, and the secrets and keys of this throwaway cluster; from 0.3.0 on also Compose projects, their
-                agent with its volumes, a stored image, and the store with the backups of those volumes
+data.tar.xz     data directories of the master (a snapshot and a log) and of its agents, a backup, logins, the secrets and
+                keys of this throwaway cluster, Compose projects, stored images, and the store with the backups of volumes
 answers.json    what the release answers from this data while no agent is connected
 interfaces.txt  commands, flags, variables, TOML keys, routes, fields and metrics, one per line
 
-Parts of the scenario for which the release has no route are left out. When a release stores something new, extend the
-scenario. Never record a release again. The tests must pass at any date, so store nothing that expires, or leave it out
-of the answers. Needs root, and the programs in PROGRAMS.
+With EARLIER, upgrades the cluster of that recording instead, and writes the first two files to COMMIT-from-EARLIER.
+
+When a release stores something new, extend the scenario. Never record a release again. The tests must pass at any date, so
+store nothing that expires, or leave it out of the answers. Needs root, and the programs in PROGRAMS.
 """
 
 import base64
@@ -50,19 +50,23 @@ PROGRAMS = ["cc", "curl", "dockerd", "ip", "mount", "nft", "openssl", "restic", 
 MOUNT = Path("/srv")
 STORE = MOUNT / "recorded-store"
 
-# Resources and attributes by host name. tests/it/releases/cluster.rs has the same.
+# Resources and attributes by host name. tests/it/releases/cluster.rs has the same, except for node-x.
 AGENTS = {
     "node-a": ("cpus:4;cpus(snapshot):0.5;cpus(log):0.5;mem:2048;disk:1000;ports:[30100-30199]", "rack:r1;disk:ssd"),
     "node-b": ("cpus:1;mem:512;disk:1000;ports:[30200-30299]", "rack:r2"),
     "node-c": ("cpus:4;mem:2048;disk:1000;ports:[30300-30399]", "rack:r3"),
     # Runs the projects, and is too small for the other apps.
     "node-p": ("cpus:0.09;mem:512;disk:1000;ports:[30500-30599]", "rack:r4"),
+    # Dies, and is removed.
+    "node-x": ("cpus:0.09;mem:512;disk:1000;ports:[30600-30699]", "rack:r5"),
 }
 SLEEP = {"cmd": "exec sleep 3600", "cpus": 0.1, "mem": 16}
 ON_A = [["rack", "CLUSTER", "r1"]]
 # Stays pending. Resetting its backoff writes a log entry and changes nothing.
 PENDING = "/" + "/".join(["pending"] * 19)
 GROUPS = ["snapshot", "log"]
+# The group of what is added after an upgrade.
+UPGRADED = "upgraded"
 CREDENTIALS = "ann:recorded"
 CENTURY_SECONDS = 100 * 365 * 86_400
 
@@ -135,9 +139,9 @@ STORED = [
     *[f"/v1/{name}" for name in ["backup-target", "images/stored", "receivers", "registries", "settings"]],
     *[f"/v1/frameworks/{group}" for group in GROUPS],
     *[f"/v1/{name}?app=/{group}/site" for name in ["definitions", "versions"] for group in GROUPS],
+    *[f"/v1/definitions?app=/{group}/shop/{app}" for app in ["db", "migrate", "web"] for group in GROUPS],
+    *[f"/v1/projects/{group}%2Fshop" for group in GROUPS],
 ]
-# The same, for releases with projects.
-STORED_OF_PROJECTS = [f"/v1/definitions?app=/{group}/shop/{app}" for app in ["db", "migrate", "web"] for group in GROUPS]
 # Fields of these answers that depend on the date or on how long the master has run, or whose wording may change.
 UNSTABLE = {
     "/v1/autoscaling": {"state", "message"},
@@ -155,12 +159,11 @@ COMPUTED: list[tuple[str, str, Any]] = [
     *[("GET", f"/v1/{name}", None) for name in ["autoscaling", "certificates", "tokens", "usage", "agents/node-b/drain"]],
     *[("GET", f"/v1/{name}", None) for name in ["frameworks/log/explain", "jobs/log.backup/explain", "prometheus/targets"]],
     *[("GET", f"/v1/{name}", None) for name in ["agent/self", "catalog/nodes", "health/node/node-a"]],
+    *[("GET", f"/v1/{name}", None) for name in ["backup-status", "projects/log%2Fshop", "usage/machines"]],
     *[("GET", f"/master/{name}", None) for name in ["state-summary", "slaves", "roles", "metrics/snapshot", "version"]],
     ("POST", "/v1/what-if", {"drain": ["node-a"], "scale": {"/log/web": 0}}),
     ("POST", "/v1/what-if", {"put": [{"id": "/large", "cmd": "true", "cpus": 6, "instances": 2}]}),
-    ("POST", "/v1/what-if", {"add": [{"resources": {"cpus": 8, "mem": 64, "ports": "[1-9]"}, "docker": False}]}),
     ("POST", "/v1/what-if", {"add": [{"count": 1, "cpus": 8, "mem": 64}]}),
-    ("POST", "/v1/rebalance", {"maxMoves": 1}),
     ("POST", "/v1/rebalance?maxMoves=1", None),
     ("DELETE", "/v1/rebalance", None),
 ]
@@ -206,14 +209,7 @@ class Cluster:
         self.agent_api = {name: free_address() for name in AGENTS}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.headers: dict[str, str] = {}
-        # From 0.2.0 on, the cluster has a secret, with which it encrypts what it stores.
-        self.is_secured = "--https" in self.output("master", "--help")
-        # From 0.3.0 on, it also has stored images, settings and backups of volumes.
-        self.has_projects = self.accepts("volumes", "backup-to")
-        if self.is_secured:
-            self.save("credentials", CREDENTIALS)
-            self.save("cluster.secret", self.run("secret", "create"))
-            self.save("agent.secret", self.run("secret", "agent", "--cluster-secret-file", "cluster.secret"))
+        self.save("credentials", CREDENTIALS)
 
     def save(self, name: str, text: str) -> None:
         (self.root / name).touch(0o600)
@@ -221,8 +217,11 @@ class Cluster:
 
     def run(self, *arguments: str, text: str = "") -> str:
         """The standard output of a command that has to succeed."""
-        environment = {"XDG_CONFIG_HOME": str(self.root / "config")}
+        environment = {"XDG_CONFIG_HOME": str(self.root / "config"), "GITHUB_SHA": "1234567" + "0" * 33}
         return subprocess.check_output([self.binary, *arguments], env=environment, cwd=self.root, input=text, text=True)
+
+    def admin(self, *arguments: str) -> str:
+        return self.run(*arguments, "--url", self.api, "--http-credentials", "credentials")
 
     def accepts(self, *arguments: str) -> bool:
         done = subprocess.run([self.binary, *arguments, "--help"], env={}, cwd=self.root, capture_output=True, check=False)
@@ -233,27 +232,37 @@ class Cluster:
         return (done.stdout + done.stderr).decode()
 
     def spawn(self, name: str, role: str, flags: dict[str, str]) -> None:
-        known = self.output(role, "--help")
         # The network of a project needs the proxy, and its name server.
         if flags.get("--runtime") != "auto":
-            flags |= {flag: "off" for flag in ["--dns", "--proxy"] if flag in known}
+            flags |= {"--dns": "off"} | ({"--proxy": "off"} if role == "agent" else {})
         arguments = [word for flag in flags.items() for word in flag]
         with (self.root / f"{name}.log").open("a") as log:
             command = [str(self.binary), role, "--data-dir", name, *arguments]
             environment = {"PATH": f"{MOUNT}/bin:/usr/bin:/bin"}
             self.processes[name] = subprocess.Popen(command, env=environment, cwd=self.root, stdout=log, stderr=log)
 
-    def start_master(self, *, with_password: bool = False) -> None:
+    def start_master(self, *, with_password: bool = False, agent_timeout: str = "3600s") -> None:
         """Only a master with passwords creates tokens."""
-        flags = {"--http": self.api, "--cluster": self.cluster, "--agent-timeout": "3600s", "--agent-restart-grace": "3600s"}
+        flags = {"--http": self.api, "--https": self.https, "--cluster": self.cluster, "--cluster-secret-file": "cluster.secret"}
+        flags |= {"--agent-timeout": agent_timeout, "--agent-restart-grace": agent_timeout}
         self.headers = {}
-        if self.is_secured:
-            flags |= {"--cluster-secret-file": "cluster.secret", "--https": self.https}
-        if self.is_secured and with_password:
+        if with_password:
             flags |= {"--http-credentials": "credentials", "--datacenter": "recorded"}
             self.headers = {"Authorization": f"Basic {base64.b64encode(CREDENTIALS.encode()).decode()}"}
         self.spawn("master", "master", flags)
         wait_for("the master leads", lambda: self.has("/v2/apps"))
+
+    def restart_master(self, agent_timeout: str = "3600s") -> None:
+        self.stop("master")
+        self.start_master(with_password=True, agent_timeout=agent_timeout)
+        for name in AGENTS.keys() & self.processes.keys():
+            self.wait_for_agent(name, "ready")
+
+    def wait_for_agent(self, name: str, status: str) -> None:
+        def has_status() -> bool:
+            return any((it["hostname"], it["status"]) == (name, status) for it in self.get("/v1/agents")["agents"])
+
+        wait_for(f"{name} is {status}", has_status)
 
     def join(self, name: str) -> None:
         """Gives an agent a key of its own."""
@@ -267,9 +276,8 @@ class Cluster:
         resources, attributes = AGENTS[name]
         runtime = "auto" if name == "node-p" else "process"
         flags = {"--http": self.agent_api[name], "--masters": self.cluster, "--runtime": runtime}
-        if self.is_secured:
-            key = f"{name}/agent.key"
-            flags["--cluster-secret-file"] = key if (self.root / key).exists() else "agent.secret"
+        key = f"{name}/agent.key"
+        flags["--cluster-secret-file"] = key if (self.root / key).exists() else "agent.secret"
         self.spawn(name, "agent", flags | {"--hostname": name, "--resources": resources, "--attributes": attributes})
 
     def start_agent(self, name: str) -> None:
@@ -292,7 +300,10 @@ class Cluster:
         """Tasks and their shims outlive the agents."""
         for name in list(self.processes):
             self.stop(name)
-        for run in self.root.glob("*/tasks/*/run"):
+        self.kill_tasks("*")
+
+    def kill_tasks(self, agent: str) -> None:
+        for run in self.root.glob(f"{agent}/tasks/*/run"):
             for process in json.loads(run.read_text()).values():
                 with contextlib.suppress(OSError):
                     started = Path(f"/proc/{process['pid']}/stat").read_text().rpartition(")")[2].split()[19]
@@ -354,8 +365,6 @@ def store_everything(cluster: Cluster, group: str) -> None:
     failing = SLEEP | {"cmd": "exit 3", "constraints": ON_A, "backoffSeconds": 3600}
     cluster.abandon(f"/{group}/failing", failing, lambda it: it["lastTaskFailure"])
     cluster.deploy(f"/{group}/failing", {"instances": 0})
-    if not cluster.has("/v2/pods"):
-        return
     cluster.write("PUT", f"/v2/groups/{group}/empty", {"dependencies": [f"/{group}/db"]})
     container = {"exec": {"command": {"shell": SLEEP["cmd"]}}, "resources": {"cpus": 0.05, "mem": 32}}
     containers = [container | {"name": name} for name in ["main", "sidecar"]]
@@ -376,18 +385,18 @@ def store_everything(cluster: Cluster, group: str) -> None:
     cluster.write("POST", f"{job}/schedules", {"id": "nightly", "cron": "0 3 * * *", "enabled": False})
     cluster.write("POST", f"{job}/runs")
     wait_for("the job has run", lambda: cluster.get(f"{job}?embed=history")["history"]["successCount"])
-    if cluster.has_projects:
-        store_settings(cluster, group)
-        store_project(cluster, group)
-        store_volume_backup(cluster, group)
-        store_moved_volume(cluster, group)
-    if cluster.is_secured:
-        store_tokens(cluster, group)
-        store_site(cluster, group)
-        store_deleted_volume(cluster, group)
-        store_link(cluster, group)
-        store_framework(cluster, group)
-        cluster.write("PUT", f"/v1/quotas/{group}", {"limits": {"cpus": 1000, "mem": 65536}, "weight": 2})
+    store_settings(cluster, group)
+    store_project(cluster, group)
+    store_releases(cluster, group)
+    store_volume_backup(cluster, group)
+    store_moved_volume(cluster, group)
+    store_migrations(cluster, group)
+    store_tokens(cluster, group)
+    store_site(cluster, group)
+    store_deleted_volume(cluster, group)
+    store_link(cluster, group)
+    store_framework(cluster, group)
+    cluster.write("PUT", f"/v1/quotas/{group}", {"limits": {"cpus": 1000, "mem": 65536}, "weight": 2})
 
 
 def store_settings(cluster: Cluster, group: str) -> None:
@@ -430,9 +439,77 @@ def store_project(cluster: Cluster, group: str) -> None:
     (cluster.root / group / "site/index.html").write_text(f"page of {group}\n")
     cluster.save(f"{group}/compose.yaml", COMPOSE_FILE)
     cluster.save(f"{group}/.env", f"GROUP={group}\nIMAGE={store_image(cluster, group)}\n")
-    cluster.run("deploy", group, "--name", f"{group}/shop", "--url", cluster.api, "--http-credentials", "credentials")
+    cluster.admin("deploy", group, "--name", f"{group}/shop")
     job = {"id": f"{group}.report", "run": {"like": f"/{group}/shop/web", "args": ["/exit"], "cpus": 0.01}}
     cluster.write("POST", "/v1/jobs", job)
+
+
+def store_releases(cluster: Cluster, group: str) -> None:
+    """The project gets a release with another migration and another page, and is rolled back to its files."""
+    project, page = f"{group}/shop", f"{group}/site/index.html"
+    files = {name: (cluster.root / name).read_text() for name in [f"{group}/compose.yaml", page]}
+    (cluster.root / group / "compose.yaml").write_text(COMPOSE_FILE.replace("command: /exit", "command: /exit again"))
+    (cluster.root / page).write_text("another page\n")
+    cluster.admin("deploy", group, "--name", project, "--message", f"release of {group}")
+    cluster.admin("rollback", project, "--yes")
+    for name, text in files.items():
+        (cluster.root / name).write_text(text)
+
+
+def deploy_processes(cluster: Cluster, project: str, racks: str, migration: str, *flags: str) -> None:
+    """A project without containers: a database, its migration, and an app that waits for that."""
+    common = SLEEP | {"instances": 1, "cpus": 0.02, "portDefinitions": [], "constraints": [["rack", "LIKE", racks]]}
+    data = {"container": {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 8}}]}}
+    once = {"completion": "required", "upgradeStrategy": {"maxAttempts": 1}}
+    apps = [
+        common | data | {"id": "db"},
+        common | once | {"id": "migrate", "cmd": migration, "dependencies": ["db"]},
+        common | {"id": "web", "dependencies": ["migrate"]},
+    ]
+    cluster.save("project.json", json.dumps({"id": project, "apps": apps}))
+    cluster.admin("deploy", "project.json", *flags)
+
+
+def wait_for_status(cluster: Cluster, app: str, status: str) -> None:
+    wait_for(f"{app} is {status}", lambda: cluster.get(f"/v1/apps?app={app}")["apps"][0]["status"] == status)
+
+
+def store_migrations(cluster: Cluster, group: str) -> None:
+    """Three projects on node-a."""
+    migration = "echo migrated"
+    # The migration of the second release fails.
+    failed = f"/{group}/failed"
+    deploy_processes(cluster, failed, "r1", migration)
+    deploy_processes(cluster, failed, "r1", "exit 3", "--detach")
+    wait_for_status(cluster, f"{failed}/migrate", "failed")
+
+    # After a recovery, the migration waits for its stopped database.
+    held = f"/{group}/held"
+    deploy_processes(cluster, held, "r1", migration)
+    cluster.admin("volumes", "backup", f"{held}/db")
+    cluster.admin("stop", f"{held}/db", "--yes")
+    cluster.admin("volumes", "recover", f"{held}/db", "--yes", "--detach")
+    wait_for_status(cluster, f"{held}/migrate", "pending")
+
+    # Its machine dies. The migration runs once for each release, and once more on the backup.
+    recovered = f"/{group}/recovered"
+    cluster.start_agent("node-x")
+    deploy_processes(cluster, recovered, "r5", migration)
+    deploy_processes(cluster, recovered, "r[15]", f"{migration}; true")
+    cluster.admin("volumes", "backup", f"{recovered}/db")
+    # Under the short timeout, this agent would become unreachable, too.
+    cluster.spawn_agent("node-b")
+    cluster.restart_master(agent_timeout="15s")
+    cluster.processes["node-x"].kill()
+    cluster.stop("node-x")
+    cluster.kill_tasks("node-x")
+    cluster.wait_for_agent("node-x", "unreachable")
+    cluster.restart_master()
+    cluster.stop("node-b")
+    cluster.admin("volumes", "recover", f"{recovered}/db", "--agent", "node-a", "--yes")
+    wait_for_status(cluster, f"{recovered}/migrate", "finished")
+    cluster.admin("agents", "remove", "node-x")
+    shutil.rmtree(cluster.root / "node-x")
 
 
 def store_volume_backup(cluster: Cluster, group: str) -> None:
@@ -446,7 +523,7 @@ def store_volume_backup(cluster: Cluster, group: str) -> None:
     cluster.stop("node-b")
     wait_for("the state is in the store", lambda: (cluster.get("/v1/backup-target")["cluster"] or {}).get("latest"))
     project = f"/{group}/shop"
-    cluster.run("volumes", "backup", project, "--url", cluster.api, "--http-credentials", "credentials")
+    cluster.admin("volumes", "backup", project)
     [volume] = cluster.get(f"/v1/volumes?app={project}")["volumes"]
     (cluster.root / "node-p/volumes" / volume["id"] / "data/later").write_text(f"later rows of {group}\n")
 
@@ -457,7 +534,7 @@ def store_moved_volume(cluster: Cluster, group: str) -> None:
     moved = {"cmd": f"echo moved >data/file; {SLEEP['cmd']}", "cpus": 0.01, "constraints": [["rack", "CLUSTER", "r4"]]}
     cluster.deploy(app, SLEEP | moved | {"portDefinitions": [], "container": {"type": "MESOS", "volumes": volumes}})
     cluster.deploy(app, {"constraints": []})
-    cluster.run("volumes", "move", app, "--to", "node-a", "--url", cluster.api, "--http-credentials", "credentials")
+    cluster.admin("volumes", "move", app, "--to", "node-a")
 
 
 def store_tokens(cluster: Cluster, group: str) -> None:
@@ -563,17 +640,17 @@ def store_framework(cluster: Cluster, group: str) -> None:
 
 def write_data(cluster: Cluster) -> None:
     """Leaves a master whose snapshot has the group /snapshot and an upgrade that waits, and whose log has /log."""
+    cluster.save("cluster.secret", cluster.run("secret", "create"))
+    cluster.save("agent.secret", cluster.run("secret", "agent", "--cluster-secret-file", "cluster.secret"))
     cluster.start_master(with_password=True)
     cluster.start_agent("node-b")
     cluster.stop("node-b")
-    if cluster.is_secured:
-        cluster.write("POST", "/v1/agents/node-b/drain", {"deadlineSeconds": None})
-        cluster.join("node-a")
-        cluster.save("recovery.key", cluster.write("POST", "/v1/recovery-key")["recoveryKey"])
+    cluster.write("POST", "/v1/agents/node-b/drain", {"deadlineSeconds": None})
+    cluster.join("node-a")
+    cluster.save("recovery.key", cluster.write("POST", "/v1/recovery-key")["recoveryKey"])
     cluster.start_agent("node-a")
-    if cluster.has_projects:
-        cluster.start_engine()
-        cluster.start_agent("node-p")
+    cluster.start_engine()
+    cluster.start_agent("node-p")
     cluster.abandon(PENDING, SLEEP | {"cpus": 100}, lambda it: it.get("waiting") or it.get("pending"))
     # Fills the first segment of the log, so that the master deletes it after the snapshot.
     cluster.fill_log(SNAPSHOT_ENTRIES - KEPT_ENTRIES - 1_000)
@@ -582,24 +659,69 @@ def write_data(cluster: Cluster) -> None:
     cluster.write("DELETE", "/v2/apps/padding")
     cluster.fill_log(SNAPSHOT_ENTRIES - 1_000)
     store_everything(cluster, "snapshot")
-    deadline = {"upgradeStrategy": {"deadlineSeconds": 2**31 - 1}} if cluster.is_secured else {}
+    deadline = {"upgradeStrategy": {"deadlineSeconds": 2**31 - 1}}
     cluster.deploy("/upgrading", SLEEP | {"constraints": ON_A, "portDefinitions": []} | deadline)
     cluster.put_app("/upgrading", {"constraints": [["rack", "CLUSTER", "r9"]]})
     cluster.fill_log(SNAPSHOT_ENTRIES + 10)
     wait_for("the snapshot is written", lambda: not (cluster.root / "master/log/0000000000000000.wal").exists())
     store_everything(cluster, "log")
+    stop_and_back_up(cluster)
+
+
+def upgrade_data(cluster: Cluster, earlier: Path) -> None:
+    """Leaves a master with the snapshot and the log entries of the earlier release, followed by those of this one."""
+    subprocess.run(["tar", "--no-same-owner", "-xpJf", earlier / "data.tar.xz"], cwd=cluster.root, check=True)
+    (cluster.root / "store").rename(STORE)
+    (cluster.root / "cluster.backup").unlink()
+    snapshots = set(cluster.root.glob("master/snapshots/*"))
+    cluster.start_master(with_password=True)
+
+    def is_level_raised() -> bool:
+        members = cluster.get("/v1/members")
+        return bool(members["level"] == members["members"][0]["level"])
+
+    wait_for("the level rises", is_level_raised)
+    # Early recordings leave out the volumes of this agent.
+    for volume in cluster.get("/v1/volumes")["volumes"]:
+        if (volume["hostname"], volume["status"]) == ("node-a", "inUse"):
+            (cluster.root / "node-a/volumes" / volume["id"] / "data").mkdir(parents=True, exist_ok=True)
+
+    def running_tasks() -> set[str]:
+        """The instances of this app wait for its upgrade."""
+        tasks = cluster.get("/v2/tasks")["tasks"]
+        return {it["id"] for it in tasks if it["state"] == "TASK_RUNNING" and it["appId"] != "/upgrading"}
+
+    ended = running_tasks()
+    cluster.start_engine()
+    for name in ["node-a", "node-p"]:
+        cluster.start_agent(name)
+    wait_for("all tasks run again", lambda: len(running_tasks() - ended) == len(ended))
+    store_migrations(cluster, UPGRADED)
+    for group in GROUPS:
+        cluster.admin("deploy", group, "--name", f"{group}/shop")
+        store_releases(cluster, group)
+    stop_and_back_up(cluster)
+    # Only the leader writes a snapshot before the level rises. Without it, this is the directory of a follower.
+    for snapshot in set(cluster.root.glob("master/snapshots/*")) - snapshots:
+        snapshot.unlink()
+
+
+def stop_and_back_up(cluster: Cluster) -> None:
+    wait_for("only /upgrading is being deployed", lambda: len(cluster.get("/v2/deployments")) == 1)
+    cluster.stop("node-a")
+    cluster.stop("node-p")
+    cluster.admin("backup", "save", "cluster.backup")
+    cluster.stop("master")
 
 
 def pack_data(cluster: Cluster, archive: Path) -> None:
     """Leaves out the directories of tasks, which contain absolute paths."""
-    patterns = ["master/identity.json", "master/log/*.wal", "master/snapshots/*", "node-a/agent.state*"]
+    patterns = ["master/identity.json", "master/log/*.wal", "master/snapshots/*", "master/images/*.gz"]
     patterns += ["node-a/agent.key", "*.secret", "recovery.key", "cluster.backup", "config/platformd/contexts.json"]
-    patterns += ["node-?/checkpoints/*.task"]
-    if cluster.has_projects:
-        patterns += ["master/images/*.gz", "node-[bp]/agent.state*", "node-p/retained-volumes"]
+    patterns += ["node-?/agent.state*", "node-?/checkpoints/*.task", "node-?/retained-volumes"]
     files = sorted(file for pattern in patterns for file in cluster.root.glob(pattern))
     # These keep their modes and their empty directories.
-    trees = {name: cluster.root / name for name in [*GROUPS, "node-p/volumes"]} | {"store": STORE}
+    trees = {name: cluster.root / name for name in [*GROUPS, "node-a/volumes", "node-p/volumes"]} | {"store": STORE}
 
     def without_owner_and_time(info: tarfile.TarInfo) -> tarfile.TarInfo:
         info.uid, info.gid, info.uname, info.gname, info.mtime = 0, 0, "", "", 0
@@ -612,7 +734,7 @@ def pack_data(cluster: Cluster, archive: Path) -> None:
             info.size, info.mode = file.stat().st_size, 0o600
             with file.open("rb") as content:
                 tar.addfile(info, content)
-        for name, tree in trees.items() if cluster.has_projects else []:
+        for name, tree in trees.items():
             for file in filter(Path.is_file, tree.rglob("*")):
                 check_is_neutral(cluster, file)
             tar.add(tree, name, filter=without_owner_and_time)
@@ -734,41 +856,36 @@ def route_lines(cluster: Cluster, sources: str) -> Iterator[str]:
                 yield f"route master {method} {path}"
 
 
-def record(cluster: Cluster, commit: str, target: Path) -> None:
+def record_data(cluster: Cluster, target: Path, groups: list[str]) -> None:
+    """`groups` have the projects of `store_migrations`."""
+    target.mkdir()
+    pack_data(cluster, target / "data.tar.xz")
+    cluster.start_master()
+    paths = STORED + [f"/v1/projects/{group}%2F{name}" for group in groups for name in ["failed", "held", "recovered"]]
+    for group in groups:
+        volumes = [it for name in ["held", "recovered"] for it in cluster.get(f"/v1/volumes?app=/{group}/{name}")["volumes"]]
+        paths += [f"/v1/volume-recoveries/{it['id']}" for it in volumes if not it["expiresAt"]]
+    answers = {path: without(cluster.get(path), UNSTABLE.get(path, set())) for path in paths}
+    (target / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
+    check_is_neutral(cluster, target / "answers.json")
+
+
+def record_interfaces(cluster: Cluster, commit: str, target: Path) -> None:
     def source(paths: str) -> str:
         return subprocess.check_output(["git", "grep", "-h", "", commit, "--", f":/{paths}"], cwd=HERE, text=True)
 
     sources = source("src/*.rs")
     aliases = sorted(set(re.findall(r'#\[(?:arg|command)\(.*alias = "([\w-]+)"', sources)))
     lines = [*command_lines(cluster, [], aliases), *toml_lines(cluster)]
-    write_data(cluster)
-    cluster.stop("node-a")
-    if cluster.has_projects:
-        cluster.stop("node-p")
-    if cluster.is_secured:
-        cluster.run("backup", "save", "cluster.backup", "--url", cluster.api, "--http-credentials", "credentials")
-    cluster.stop("master")
-    target.mkdir()
-    pack_data(cluster, target / "data.tar.xz")
-    cluster.start_master()
-    paths = STORED + (STORED_OF_PROJECTS if cluster.has_projects else [])
-    answers = {path: without(cluster.get(path), UNSTABLE.get(path, set())) for path in paths if cluster.has(path)}
-    (target / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
-
     cluster.start_agent("node-a")
-    # fcb3dba finds critical agents only while no deployment runs.
-    for deployment in cluster.get("/v2/deployments"):
-        cluster.write("DELETE", f"/v2/deployments/{deployment['id']}?force=true")
     cluster.start_agent("node-c")
     wait_for("critical agents are known", lambda: cluster.has("/v1/resilience"))
     lines += metric_lines(cluster, source("docs/metrics.md"))
     lines += response_lines(cluster)
-    if cluster.has("/v2/openapi.json"):
-        lines += openapi_lines(cluster.get("/v2/openapi.json"))
+    lines += openapi_lines(cluster.get("/v2/openapi.json"))
     lines += route_lines(cluster, sources)
     (target / "interfaces.txt").write_text("".join(f"{line}\n" for line in lines))
-    for name in ["answers.json", "interfaces.txt"]:
-        check_is_neutral(cluster, target / name)
+    check_is_neutral(cluster, target / "interfaces.txt")
 
 
 def prepare_namespaces(directory: str) -> None:
@@ -787,11 +904,15 @@ def prepare_namespaces(directory: str) -> None:
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) not in [3, 4]:
         sys.exit(__doc__)
     commit, binary = sys.argv[1], Path(sys.argv[2]).resolve()
-    if (HERE / commit).exists():
-        sys.exit(f"error: {commit} is already recorded")
+    earlier = HERE / sys.argv[3] if len(sys.argv) == 4 else None
+    target = HERE / (f"{commit}-from-{earlier.name}" if earlier else commit)
+    if target.exists():
+        sys.exit(f"error: {target.name} is already recorded")
+    if earlier and not (earlier / "data.tar.xz").exists():
+        sys.exit(f"error: {earlier.name} is not recorded; name a directory in {HERE}")
     if MOUNT in [*HERE.parents, *binary.parents]:
         sys.exit(f"error: the recording hides {MOUNT}; move the repository and the binary out of it")
     if missing := [name for name in PROGRAMS if not shutil.which(name)]:
@@ -805,7 +926,13 @@ def main() -> None:
     prepare_namespaces(directory)
     cluster = Cluster(binary, MOUNT / "cluster")
     try:
-        record(cluster, commit, HERE / commit)
+        if earlier:
+            upgrade_data(cluster, earlier)
+            record_data(cluster, target, [UPGRADED])
+        else:
+            write_data(cluster)
+            record_data(cluster, target, GROUPS)
+            record_interfaces(cluster, commit, target)
     except BaseException:
         for log in sorted(cluster.root.glob("*.log")):
             print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
