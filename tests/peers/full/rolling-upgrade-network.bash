@@ -23,10 +23,11 @@ for number in 1 2; do use_binary "$number" "${PLATFORMD_RELEASE_BINARY:?}"; done
 wait_for 60 "both agents run the release" has_agents 2 "$PLATFORMD_RELEASE_BINARY"
 deploy 1
 own=$(address 1 /net/client1)
-expect "the release connects through its proxy" "${own%.*}.1" client 1 ask my_api peer
+await "the release connects containers directly" "$own" client 1 ask my_api peer
 
 start_load
 use_binary 1 "$binary"
+wait_for 60 "one agent is new" has_agents 1 "$binary"
 await "the new agent connects the same containers directly" "$own" client 1 ask my_api peer
 expect "it reaches the release's host" two client 1 ask client2
 expect "also by a host name" two client 1 ask "$(inside 2 /net/client2 busybox hostname)"
@@ -34,4 +35,5 @@ deploy 2
 check_load "an upgrade of the agent and of the servers" "1 2"
 
 use_binary 1 "$PLATFORMD_RELEASE_BINARY"
-await "a downgrade leaves no direct route" "${own%.*}.1" client 1 ask my_api peer
+wait_for 60 "both agents run the release again" has_agents 2 "$PLATFORMD_RELEASE_BINARY"
+await "after a downgrade, the release connects them directly" "$own" client 1 ask my_api peer

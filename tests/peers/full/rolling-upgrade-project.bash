@@ -97,10 +97,12 @@ replace() { # replace NUMBER ROLE
 }
 
 upgrade() {
-    local number version
+    local number version level
     version=$("$new" --version | cut -d ' ' -f 2)
     wait_for_writes
+    level=$(api 1 /v1/members | jq '[.members[].level] | max')
     for number in "${machines[@]}"; do
+        wait_for 120 "the level stays $level while master $number is old" holds /v1/members ".level == $level"
         replace "$number" master
         wait_for 120 "master $number is ready" api "$number" /ready
         wait_for_writes
@@ -108,8 +110,8 @@ upgrade() {
         expect_match "master $number is replaced, and the client of the release lists the project" '*db*1/1*postgres:17.5*' platformd ps shop
     done
     # shellcheck disable=SC2016 # The variables are jq's.
-    wait_for 120 "the cluster has the level of the new masters" holds /v1/members --arg version "$version" \
-        '.level as $level | all(.members[]; .version == $version and .level == $level)'
+    wait_for 120 "the cluster has the level of the new masters" holds /v1/members --arg version "$version" --argjson old "$level" \
+        '.level as $level | $level > $old and all(.members[]; .version == $version and .level == $level)'
     for number in "${machines[@]}"; do
         replace "$number" agent
         wait_for 120 "machine $number has a new proxy" proxy_is_new "$number"

@@ -1,6 +1,6 @@
-"""Replaces three masters and two agents of an earlier release one at a time, under requests and writes.
+"""Replaces three masters and two agents of the last release one at a time, under requests and writes.
 
-Usage: rolling_upgrade.py RELEASE PREVIOUS_BINARY BINARY DIRECTORY PORT...
+Usage: rolling_upgrade.py PREVIOUS_BINARY BINARY DIRECTORY PORT...
 """
 
 import contextlib
@@ -15,20 +15,13 @@ import threading
 import time
 from pathlib import Path
 
-# Version and level of each release.
-RELEASES = {"a0f98b4": ("0.1.0", 0), "b97b1a4": ("0.2.0", 5), "123edd4": ("0.3.0", 6)}
-OLD_VERSION, OLD_LEVEL = RELEASES[sys.argv[1]]
-OLD, NEW, DIR = sys.argv[2], sys.argv[3], Path(sys.argv[4])
-PORTS = [int(port) for port in sys.argv[5:]]
+OLD_VERSION, OLD_LEVEL = "0.4.0", 7
+OLD, NEW, DIR = sys.argv[1], sys.argv[2], Path(sys.argv[3])
+PORTS = [int(port) for port in sys.argv[4:]]
 API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
-# Needs level 1: agents of 0.1.0 do not know this parameter.
-NEW_FEATURE = {
-    "instances": 0,
-    "container": {"type": "DOCKER", "docker": {"image": "none", "parameters": [{"key": "cpuset-cpus", "value": "0"}]}},
-}
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("PLATFORMD_")}
 processes = {}
 
@@ -92,13 +85,13 @@ def find_new_level():
     wait_for("the single master is ready", lambda: request(API[0], "GET", "/ready")[0] == 200)
     level = wait_for("it reports its level", lambda: read("/v1/members")["members"][0]["level"])
     stop("single")
-    assert level >= OLD_LEVEL, level
+    assert level > OLD_LEVEL, f"the new binary has level {level}; expected a higher one than that of {OLD_VERSION}"
     return level
 
 
 def agents_have(**expected):
     agents = [agent for agent in read("/v1/agents")["agents"] if agent["status"] == "ready"]
-    return all(sorted(agent.get(field, 0) for agent in agents) == values for field, values in expected.items())
+    return all(sorted(agent[field] for agent in agents) == values for field, values in expected.items())
 
 
 def cli(*args):
@@ -126,27 +119,14 @@ class Load(threading.Thread):
         return self.results
 
 
-def check_private_port_is_refused():
-    command = [NEW, "update", "web", "--private", "--url", f"127.0.0.1:{API[0]}"]
-    refusal = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
-    assert refusal.returncode == 1 and "upgrade the masters" in refusal.stderr, refusal
-    print("a private port is refused while the leader would leave it open")
-
-
-def check_new_feature_is_refused():
-    status, body = request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)
-    assert status == 422 and f"127.0.0.1:{CLUSTER[2]}" in body, (status, body)
-    print(f"with one old master, a new feature is refused: {json.loads(body)['message']}")
-
-
-def store_features_of_level_5():
+def store_quota_and_secret():
     for path, body in [("/v1/quotas/shop", {"limits": {"cpus": 1}}), ("/v1/secrets/password", "value")]:
         wait_for(f"{path} is stored", lambda path=path, body=body: request(API[0], "PUT", path, body)[0] in (200, 201))
     wait_for("the old master follows", lambda: "shop" in request(API[2], "GET", "/v1/quotas?stale=true")[1])
     print("with one old master, the features of its release are accepted")
 
 
-def check_features_of_level_5():
+def check_quota_and_secret():
     assert [quota["role"] for quota in read("/v1/quotas")["quotas"]] == ["shop"]
     assert [secret["name"] for secret in read("/v1/secrets")["secrets"]] == ["/password"]
 
@@ -164,8 +144,6 @@ def check_both_agents_get_secret():
 
 
 def upgrade_masters():
-    if OLD_LEVEL == 0:
-        check_private_port_is_refused()
     replace_master(0, NEW)
     replace_master(0, OLD)
     print("an upgraded master can go back while another is old")
@@ -174,26 +152,26 @@ def upgrade_masters():
 
     def has_new_leader():
         members = read("/v1/members")
-        # A leader of 0.1.0 reports no level.
-        if "level" not in members or read("/v2/leader")["leader"] == f"127.0.0.1:{API[2]}":
+        if read("/v2/leader")["leader"] == f"127.0.0.1:{API[2]}":
             request(API[2], "DELETE", "/v2/leader")
             return False
         return all(member["version"] for member in members["members"])
 
     wait_for("a new master leads", has_new_leader)
-    if OLD_LEVEL == 0:
-        check_new_feature_is_refused()
-    else:
-        store_features_of_level_5()
-    if IS_NEWER:
-        assert f"{OLD_VERSION} on 127.0.0.1:{CLUSTER[2]}" in cli("members", "list"), cli("members", "list")
+    store_quota_and_secret()
+    assert f"{OLD_VERSION} on 127.0.0.1:{CLUSTER[2]}" in cli("members", "list"), cli("members", "list")
     assert read("/v1/members")["level"] == OLD_LEVEL, read("/v1/members")
 
     stop("master2")
+    wait_for("master 2 is unreachable", lambda: not all(member["isReachable"] for member in read("/v1/members")["members"]))
+    assert read("/v1/members")["level"] == OLD_LEVEL, read("/v1/members")
+    print("the level stays while one master is old, also if it is down")
     start_master(2, NEW)
-    wait_for("the level rises", lambda: read("/v1/members").get("level") == LEVEL)
-    wait_for("the feature is accepted", lambda: request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)[0] in (200, 201))
-    print("after the last master, the level rises and the feature is accepted")
+    wait_for("the level rises", lambda: read("/v1/members")["level"] == LEVEL)
+    # The way back loses this app.
+    later = {"cmd": "true", "instances": 0}
+    wait_for("an app is stored", lambda: request(API[0], "PUT", "/v2/apps/later", later)[0] in (200, 201))
+    print("after the last master, the level rises")
 
 
 def upgrade_agents():
@@ -201,11 +179,10 @@ def upgrade_agents():
         stop(f"agent{n}")
         start_agent(n, NEW)
         wait_for(f"agent {n} is new", lambda levels=levels: agents_have(level=levels))
-        if n == 0 and IS_NEWER:
+        if n == 0:
             assert f"{OLD_VERSION} on 127.0.0.2" in cli("agents", "list"), cli("agents", "list")
             assert f"{OLD_VERSION} on 1 agent;" in cli("status"), cli("status")
-        if n == 0 and OLD_LEVEL >= 5:
-            check_features_of_level_5()
+            check_quota_and_secret()
             check_both_agents_get_secret()
 
 
@@ -224,8 +201,7 @@ def go_back():
         start_master(n, OLD)
     wait_for("the agents are back", lambda: agents_have(hostname=PROXIES))
     assert [app["id"] for app in read("/v2/apps")["apps"]] == ["/web"]
-    if OLD_LEVEL >= 5:
-        check_features_of_level_5()
+    check_quota_and_secret()
 
 
 def main():
@@ -235,6 +211,8 @@ def main():
         start_agent(n, OLD)
     wait_for("a leader", lambda: request(API[0], "GET", "/ready")[0] == 200)
     wait_for("two agents", lambda: agents_have(hostname=PROXIES))
+    assert agents_have(version=[OLD_VERSION] * 2), f"{OLD} is not release {OLD_VERSION}"
+    wait_for("the cluster has the level of the release", lambda: read("/v1/members")["level"] == OLD_LEVEL)
     app = {"cmd": "exec /proc/$PPID/exe hello", "cpus": 0.1, "mem": 32, "instances": 4}
     app |= {"portDefinitions": [{"port": SERVICE_PORT, "name": "http"}]}
     assert request(API[0], "PUT", "/v2/apps/web", app)[0] == 201
@@ -254,11 +232,7 @@ def main():
     assert tasks() == before, (tasks(), before)
     print("no task restarted in the upgrade")
 
-    if IS_NEWER:
-        go_back()
-    else:
-        for n in range(3):
-            replace_master(n, OLD)
+    go_back()
     assert tasks() == before, (tasks(), before)
     wait_for("master 0 has found the leader", lambda: request(API[0], "GET", "/ready")[0] == 200)
     answer = request(API[0], "PUT", "/v2/apps/web", {"instances": 5})
@@ -283,8 +257,6 @@ def kill_everything():
 
 try:
     LEVEL = find_new_level()
-    # False only from a release until the next one gets its level and version.
-    IS_NEWER = LEVEL > OLD_LEVEL
     print(f"from level {OLD_LEVEL} to level {LEVEL}")
     main()
 except BaseException:

@@ -4,7 +4,7 @@
 #
 # Usage: systemd.sh [SUITE...]
 #   PLATFORMD_TEST_BINARY       the binary to test
-#   PLATFORMD_PREVIOUS_BINARY   the binary of release 0.1.0, for the upgrade from it
+#   PLATFORMD_PREVIOUS_BINARY   the binary of the last release, 9b1a8ac4, for the upgrade from it
 #   ONLY_PACKAGE                if set, checks only the Debian package
 #   QEMU_ACCEL                  kvm or tcg; by default kvm if a kernel starts with it
 #
@@ -38,5 +38,5 @@ for suite in "$@"; do
     cat "$cache/$suite.cpio" "$dir/overlay.cpio" >"$dir/initrd"
     boot "$suite" off 'rdinit=/lib/systemd/systemd systemd.unit=checks.service' -initrd "$dir/initrd" || status=1
 done
-[ "$status" != 0 ] || [ -n "$previous${ONLY_PACKAGE:-}" ] || not_run "the upgrade from release 0.1.0 needs PLATFORMD_PREVIOUS_BINARY"
+[ "$status" != 0 ] || [ -n "$previous${ONLY_PACKAGE:-}" ] || not_run "the upgrade from the last release needs PLATFORMD_PREVIOUS_BINARY"
 exit "$status"

@@ -165,13 +165,16 @@ fi
 
 if [ -e previous ]; then
     stop_cluster
-    # The unit of that release has no ExecStopPost.
-    cp /usr/local/bin/platformd current && install_binary previous && configure_unit ExecStopPost=
-    check "release 0.1.0 starts" start_cluster
+    # An upgrade of the binary leaves the installed unit, which has a command that only the release knows.
+    cp /usr/local/bin/platformd current && install_binary previous
+    configure_unit ExecStopPost= 'ExecStopPost=-/usr/local/bin/platformd move-cgroups'
+    check "the last release starts" start_cluster
     check "it runs an app" deploy_web first
     tasks=$(web_tasks)
     start_requests
-    install_binary current && configure_unit
+    install_binary current
+    check "its master is upgraded with systemctl restart" systemctl restart platformd-master
+    check "the old agent follows it" eventually has_agent
     check "its agent is upgraded with systemctl restart" restart_agent
     check "tasks and limits are unchanged" is_unchanged
     check "the agent returns after kill -9" kill_agent_times 1
@@ -179,18 +182,9 @@ if [ -e previous ]; then
     check "the new agent replaces the old tasks" deploy_web second
     check "no request failed" no_request_failed
     check "a deleted app leaves no cgroup" delete_web
-
-    # Only the proxy keeps the unit's cgroup, and the old unit is still installed when the agent stops.
-    stop_cluster
-    install_binary previous && configure_unit ExecStopPost=
-    check "release 0.1.0 starts again" start_cluster
-    check "it starts the proxy" eventually pgrep platformd-proxy
-    systemctl stop platformd-agent
-    install_binary current && configure_unit
-    systemctl start platformd-agent
-    check "the new unit starts after the old one has stopped" eventually curl -sS http://127.0.0.1:5051/metrics
+    configure_unit
 else
-    echo "NOT RUN: upgrade from release 0.1.0; set PLATFORMD_PREVIOUS_BINARY"
+    echo "NOT RUN: upgrade from the last release; set PLATFORMD_PREVIOUS_BINARY"
 fi
 
 stop_cluster
