@@ -17,6 +17,7 @@ use crate::driver::{TaskDriver, TaskHandle};
 use crate::{Listener, PortProbe};
 use platformd_base::env;
 use platformd_base::env::net::TcpStream;
+use platformd_core::domain::PortBinding;
 
 /// The engine's proxy closes a connection within this time if the container does not listen.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(300);

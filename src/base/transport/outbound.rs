@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::Uri;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
-use tower::{ServiceExt as _, service_fn};
+use tower::{Service as _, service_fn};
 use ureq::{Proxy, ProxyProtocol};
 
 use crate::env::net::TcpStream;
@@ -62,14 +62,16 @@ async fn tunnel(proxy: &Proxy, name: &str, address: &str) -> io::Result<TcpStrea
     }
     // Connects here, because the tunnel's own error would not show the cause.
     let mut stream = Some(TokioIo::new(TcpStream::connect(name.to_owned()).await?));
-    let connector = service_fn(move |_: Uri| std::future::ready(stream.take().ok_or("connected twice")));
+    let connector = service_fn(move |_: Uri| {
+        std::future::ready(stream.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
+    });
     let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
     if let Some(user) = proxy.username() {
         let credentials = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
         tunnel = tunnel.with_auth(format!("Basic {credentials}").parse().map_err(io::Error::other)?);
     }
     let target: Uri = address.parse().map_err(io::Error::other)?;
-    tunnel.oneshot(target).await.map(TokioIo::into_inner).map_err(io::Error::other)
+    tunnel.call(target).await.map(TokioIo::into_inner).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::commands::install::{COPY_ADVICE, Registration, registration};
 use crate::domain::Address;
 use crate::domain::Setting;
 
-const ADMIN_ADVICE: &str = "log in as an admin, while masters of this release run";
+const ADMIN_ADVICE: &str = "log in as an admin, while the masters run";
 const ADD_MASTER: &str = "with 'platformd token create --join master' and 'platformd join TOKEN --master'";
 
 pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>) -> Vec<Finding> {
@@ -87,9 +87,7 @@ fn agent_finding(registration: Registration) -> Finding {
             "is not registered with a leader",
             "its log says why; an agent that was removed needs 'platformd join' with a new token",
         ),
-        Registration::NoAnswer => {
-            check.not_checked("does not say whether it is registered", "start it, with this release")
-        }
+        Registration::NoAnswer => check.not_checked("does not say whether it is registered", "start it"),
     }
 }
 
@@ -134,7 +132,7 @@ fn quorum(members: &[Member]) -> Finding {
     }
 }
 
-/// `None` for a single master, and for those of a release that measures nothing.
+/// `None` for a single master.
 fn timing(members: &[Member]) -> Option<Finding> {
     let members = || members.iter().filter(|member| member.is_reachable);
     let slowest_of = |millis: fn(&Member) -> Option<f64>| {

@@ -22,7 +22,7 @@ pub(super) async fn check(master: &MasterClient) -> Option<Finding> {
         Ok(BackupTarget { url: Some(url), verify, .. }) => (url, verify),
         Ok(_) => return Some(check.warning("are not backed up", "run 'platformd volumes backup-to URL'")),
         Err(_) => {
-            let advice = "log in as an admin, while masters of this release run";
+            let advice = "log in as an admin, while the masters run";
             return Some(check.not_checked("cannot read where their backups go", advice));
         }
     };
