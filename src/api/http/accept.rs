@@ -89,7 +89,8 @@ mod tests {
         check("text/*;q=0.3, application/json;q=0.7", Some("application/json"));
         check("text/plain;q=0, */*", Some("application/json"));
         check("application/json; charset=utf-8", Some("application/json"));
-        check("text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2", Some("text/html"));
+        let of_java = Some("text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2");
+        assert_eq!(best(of_java, &["application/json"]), Some("application/json"));
         check("image/png", None);
         assert_eq!(best(None, &OFFERED), Some("text/plain"));
     }

@@ -191,7 +191,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
     };
     let changes: Vec<ChangeProgress> = changes.iter().map(evaluate_one).collect();
     let hash = digest(&SHA256, &serde_json::to_vec(&changes).unwrap_or_default());
-    Progress { tag: hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect(), changes }
+    Progress { tag: hex::encode(hash.as_ref().get(..8).unwrap_or_default()), changes }
 }
 
 /// At most so many of the apps that a rollback has restored are listed.

@@ -150,6 +150,9 @@ impl Setting {
             }
             Self::BackupEvery => {
                 let every = parse_duration(value)?;
+                // Every master reads the stored text, and one of 0.4.0 would use its default for any other form.
+                let is_plain = value.bytes().all(|byte| byte.is_ascii_digit() || b"smhd".contains(&byte));
+                require(is_plain, "expected whole numbers with s, m, h or d, such as 1h30m")?;
                 require(
                     (Duration::from_secs(1)..=BACKUP_EVERY_MAX).contains(&every),
                     "expected between 1s and 30d",

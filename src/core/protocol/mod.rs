@@ -197,7 +197,7 @@ impl IdentityToken {
     /// the agent with each request, so no API may return it.
     pub fn digest(&self) -> Option<String> {
         let digest = || ring::digest::digest(&ring::digest::SHA256, self.0.as_bytes());
-        (!self.0.is_empty()).then(|| digest().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+        (!self.0.is_empty()).then(|| hex::encode(digest()))
     }
 }
 

@@ -20,7 +20,7 @@ const NAME_DIGITS: usize = 10;
 
 /// What the state contains instead of a secret.
 pub fn secret_digest(secret: &str) -> String {
-    digest(&SHA256, secret.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, secret.as_bytes()))
 }
 
 impl ClusterService {

@@ -93,7 +93,7 @@ async fn refuses_unusable_certificates_without_repeating_the_key() {
     for (body, status, problem) in [
         (json!({"chain": good.chain, "key": other.key}), 422, "does not belong"),
         (json!({"chain": good.key, "key": good.key}), 422, "no valid certificate"),
-        (json!({"chain": good.chain[..200], "key": good.key}), 422, "the block at line 1 is damaged"),
+        (json!({"chain": good.chain[..200], "key": good.key}), 422, "a block is damaged"),
         (json!({"chain": good.chain, "key": good.chain}), 422, "no usable private key"),
         (json!({"chain": good.chain.repeat(200), "key": good.key}), 422, "expected at most 65536"),
         (body(&certificate(&names, now.minus(DAY * 3), 2)), 422, "expired at"),

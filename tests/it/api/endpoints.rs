@@ -18,8 +18,7 @@ async fn lists_endpoints_and_closed_ports() {
     api.settle();
     let tasks = api.run("/web", "a1");
     let services = async |uri: &str| api.get(uri).await.expect_status(200).json()["services"].clone();
-    let mut service =
-        json!({"servicePort": 10_001, "app": "/web", "mode": "http", "endpoints": [], "notListening": []});
+    let mut service = json!({"servicePort": 10_001, "app": "/web", "mode": "http", "endpoints": [], "notListening": [], "published": ["tcp"]});
     assert_eq!(services("/v1/endpoints").await, json!([service]), "not ready");
 
     let ready = TaskStatus { ready: true, ..TaskStatus::new(TaskState::Running, api.state().now, "") };

@@ -85,11 +85,10 @@ async fn every_json_body_may_have_byte_order_mark_or_be_utf16() {
         ("PUT /v1/session/create", r#"{"TTL": "15s"}"#, 200),
         ("PUT /v1/txn", r#"[{"KV": {"Verb": "set", "Key": "k", "Value": "eA=="}}]"#, 200),
     ];
-    let encodings: [fn(&str) -> Vec<u8>; 4] = [
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
         |text| format!("\u{feff}{text}\r\n").into_bytes(),
         |text| format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
     ];
     for encode in encodings {
         let api = TestApi::default();

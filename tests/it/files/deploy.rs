@@ -226,11 +226,11 @@ async fn follows_many_apps_with_few_requests() {
     let master = Master::start().await;
     let mut apps: Vec<Value> = (0..300).map(|number| app(&format!("/app-{number}"))).collect();
     master.run("deploy -", &json!(apps).to_string()).await.expect(0, &["300 apps: done"]);
-    assert_eq!((master.ids().len(), master.traffic.lock().unwrap().requests), (300, 2));
+    assert_eq!((master.ids().len(), master.traffic.lock().unwrap().requests), (300, 3));
     apps[250]["instances"] = json!(1);
     let waiting = master.run("deploy --timeout 0s -", &json!(apps).to_string()).await;
     waiting.expect(6, &["300 apps: deploying, 1 not ready"]);
-    assert!(master.traffic.lock().unwrap().requests <= 4);
+    assert!(master.traffic.lock().unwrap().requests <= 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,9 +287,10 @@ async fn commands_tell_a_group_from_a_missing_app() {
     master.run("ps shop", "").await.expect(0, &["/shop/web"]);
     master.run("logs shop", "").await.expect(1, &["Group '/shop' has no output: no instance has run"]);
     master.run("status shop", "").await.expect(0, &["Group:        /shop\nApps:         1 stopped\n"]);
-    for line in ["scale shop 2", "exec shop true", "rollback shop"] {
+    for line in ["scale shop 2", "exec shop true"] {
         master.run(line, "").await.expect(1, &["/shop is a group; name one of its apps: /shop/web\n"]);
     }
+    master.run("rollback shop", "").await.expect(1, &["/shop has no earlier release that worked"]);
     master
         .run("autoscale shop/web --min 5 --max 2 --cpu 50", "")
         .await

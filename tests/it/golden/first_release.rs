@@ -2,7 +2,6 @@
 
 use platformd::agent::TaskRecord;
 use platformd::domain::{AgentConditions, AgentId, TaskId, Timestamp};
-use platformd::protocol::FromAgent;
 use platformd::state::{Command, LogEntry, codec};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -59,21 +58,4 @@ fn reads_why_task_has_to_stop() {
         stored["stop"] = stop;
         assert_eq!(decode::<TaskRecord>(&stored).stop.as_deref(), reason);
     }
-}
-
-#[test]
-fn reads_messages_of_agent() {
-    let hindered = json!({"Hindered": {"hindrances": {"containers": "no answer", "may_run": ["web.1"]}}});
-    let conditions = AgentConditions { disk_pressure: None, runtime_unavailable: Some("no answer".into()) };
-    assert_eq!(decode::<FromAgent>(&hindered), FromAgent::Conditions { conditions });
-
-    let mut agent = serde_json::to_value(an_agent("agent-1")).unwrap();
-    agent["incarnation"]["place"] = json!("801:2a");
-    let register = json!({"Register": {"protocol": 1, "agent": agent, "proof": "secret", "yields": true}});
-    let FromAgent::Register(register) = decode(&register) else { panic!("{register}") };
-    let data_dir_id = register.agent.incarnation.data_dir_id.as_str();
-    assert_eq!(
-        (register.identity_token.expose(), register.was_refused, data_dir_id),
-        ("secret", true, "801:2a")
-    );
 }

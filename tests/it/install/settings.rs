@@ -79,6 +79,7 @@ fn refuses_bad_values_and_other_roles() {
     set("allow", "exec").expect_error(2, "each machine decides");
     set("backup-dir", "backups").expect_error(2, "absolute path");
     set("backup-every", "often").expect_error(2, "backup-every");
+    set("backup-every", "1.5h").expect_error(2, "whole numbers");
     set("trusted-networks", "10.0.0.0/33").expect_error(2, "is not a network");
     first.run(&["settings", "get", "acme-email"]).expect_error(1, "is not set");
     assert!(set("acme-directory", "https://127.0.0.1:1/dir").stderr.contains("once acme-email is set"));

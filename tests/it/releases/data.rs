@@ -100,12 +100,12 @@ pub fn check_agent_returns(cluster: &mut RecordedCluster) -> String {
     );
     assert!(!cluster.output("node-a").contains("damaged"), "{}", cluster.output("node-a"));
     // Instances of this app wait for its upgrade, and the agent of the projects stays away.
-    let is_replaced = |task: &&Value| task["appId"] != "/upgrading" && task["host"] != PROJECT_AGENT;
+    let is_replaced = |task: &&Value| {
+        task["state"] == "TASK_RUNNING" && task["appId"] != "/upgrading" && task["host"] != PROJECT_AGENT
+    };
     eventually("all tasks run again", || {
         let tasks = list(cluster, "tasks", "/v2/tasks")?;
-        let is_new = |task: &&Value| {
-            task["state"] == "TASK_RUNNING" && old_tasks.iter().all(|old| old["id"] != task["id"])
-        };
+        let is_new = |task: &&Value| old_tasks.iter().all(|old| old["id"] != task["id"]);
         let running = tasks.iter().filter(is_replaced).filter(is_new).count();
         (running == old_tasks.iter().filter(is_replaced).count()).then_some(())
     });

@@ -38,7 +38,6 @@ const UNSUPERVISED_TASKS: &[(&str, &str)] = &[
     ("src/api/v2/leader.rs", "one request"),
     ("src/daemon/adapters.rs", "one transfer of leadership"),
     ("src/daemon/cluster_server.rs", "one connection"),
-    ("src/daemon/metrics/resilience.rs", "one simulation"),
     ("src/daemon/dns.rs", "answers clients, whose input must not end the process"),
     ("src/daemon/joined_agents.rs", "copies the list of masters"),
     ("src/daemon/https.rs", "reloads files"),

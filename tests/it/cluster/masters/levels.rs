@@ -132,8 +132,8 @@ fn serve_as_old_master(runtime: &tokio::runtime::Runtime) -> String {
 fn refuses_to_start_beside_a_master_that_is_too_old() {
     let (runtime, dir) = (tokio::runtime::Runtime::new().unwrap(), TempDir::new().unwrap());
     let old = serve_as_old_master(&runtime);
-    let [http, cluster] = <[String; 2]>::try_from(free_addresses(2)).unwrap();
-    let (dir, masters) = (dir.path().to_str().unwrap(), format!("{cluster},{old}"));
+    let [http, cluster, down] = <[String; 3]>::try_from(free_addresses(3)).unwrap();
+    let (dir, masters) = (dir.path().to_str().unwrap(), format!("{cluster},{old},{down}"));
     let flags = ["--http", &http, "--cluster", &cluster, "--masters", &masters, "--dns", "off"];
     let mut master = Process::start(&[&["master", "--data-dir", dir], flags.as_slice()].concat());
     let (code, text) = (master.wait().code(), master.text());

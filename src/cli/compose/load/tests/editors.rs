@@ -54,7 +54,7 @@ fn names_the_cause_of_a_file_that_cannot_be_read() {
     Fixture::new(&[("compose.yaml", WEB.as_bytes()), (".env", b"A=1\nB=caf\xe9")])
         .refuses(&[".env: line 2 is not valid UTF-8; save the file as UTF-8"]);
     Fixture::new(&[("compose.yaml", utf16(WEB, u16::to_le_bytes))])
-        .refuses(&["UTF-16 without a byte order mark"]);
+        .refuses(&["compose.yaml: the text is UTF-32, or UTF-16 without a byte order mark"]);
     for (text, advice) in [
         (WEB.replace("    ", "\t"), "indent with plain spaces"),
         (WEB.replace("  ", "\u{a0}\u{a0}"), "plain spaces"),
