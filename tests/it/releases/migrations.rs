@@ -37,9 +37,9 @@ fn status(cluster: &RecordedCluster, project: &str) -> Option<String> {
     list["apps"][0]["status"].as_str().map(str::to_owned)
 }
 
-/// How often node-a has started the project's migration in this test. The recordings have no directories of tasks.
+/// How often node-a has started the project's migration in this test.
 fn runs(cluster: &RecordedCluster, project: &str) -> usize {
-    let prefix = format!("{}_migrate.", project[1..].replace('/', "_"));
-    let tasks = std::fs::read_dir(cluster.path("node-a/tasks")).unwrap().flatten();
-    tasks.filter(|task| task.file_name().to_string_lossy().starts_with(&prefix)).count()
+    let is_start =
+        |line: &&str| line.contains("task started") && line.contains(&format!("{project}/migrate"));
+    cluster.output("node-a").lines().filter(is_start).count()
 }

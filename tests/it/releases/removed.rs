@@ -27,6 +27,7 @@ const SCORE: &str = "at here runnersUp";
 /// Names are separated by spaces.
 const REMOVED: &[Removed] = &[
     Fields("/v1/agents", ".agents[]", AGENT),
+    Fields("/v1/agents/*/drain", "", AGENT),
     Properties("Agent", AGENT),
     Fields("/v1/members", ".members[]", MEMBER),
     Properties("Member", MEMBER),
