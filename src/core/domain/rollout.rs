@@ -104,11 +104,6 @@ impl RolloutOptions {
         self.wait_for_data_work.unwrap_or(false)
     }
 
-    /// Whether one instance that does not become healthy fails an upgrade.
-    pub fn has_health_limit(&self) -> bool {
-        self.start_period.or(self.healthy_deadline).is_some()
-    }
-
     pub fn drain(&self) -> Duration {
         self.drain.unwrap_or(DRAIN_TIMEOUT)
     }

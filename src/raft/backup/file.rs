@@ -46,7 +46,6 @@ mod tests {
     use platformd_core::domain::Level;
     use platformd_core::state::{Command, LogEntry, apply};
 
-    /// 0.2.0 and 0.3.0 do not find the level of a newer state in the header, so only the snapshot stops their restore.
     #[test]
     fn refuses_newer_snapshot_whatever_the_header_says() {
         let (mut state, at) = (ClusterState::default(), Timestamp::from_millis(1));
