@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderMap, StatusCode};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
 pub(super) use audit::AuditEntry;
@@ -26,12 +26,13 @@ use crate::context::Context;
 use crate::context::access_control::within;
 use crate::credentials::{DefaultUser, Rejection};
 use crate::error::ApiError;
+use crate::extract::Query;
 use crate::http::headers::{FORWARDED_FOR, VIA};
 use crate::route::{Permission, Resolved, Route, Scoping};
 use platformd_base::env::ClientSocket;
 use platformd_core::domain::access::authorize_role;
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{Access, AppId, Denial, Object, authorize};
+use platformd_core::domain::{Accepted, Access, AppId, Denial, HazardKind, Object, authorize};
 use platformd_master::links::is_delegated;
 use platformd_master::service::Caller;
 
@@ -61,6 +62,7 @@ pub(super) async fn admit(
     let mut caller = Caller {
         user: request.extensions().get::<DefaultUser>().map(|user| Arc::clone(&user.0)),
         client_ip: client_ip_of(request.headers(), request.extensions()),
+        accepted: accepted_hazards(request.uri()),
         ..Caller::default()
     };
     let identified = match route.permission {
@@ -81,6 +83,11 @@ pub(super) async fn admit(
         (None, _) | (_, Scoping::Open | Scoping::Handler) => Arc::clone(context),
         (Some(scope), _) => within(context, scope),
     })
+}
+
+/// A name that this release does not know accepts nothing, and a refusal has the right one.
+fn accepted_hazards(uri: &Uri) -> Accepted {
+    Query::of(uri).all("accept").flat_map(|names| names.split(',')).filter_map(HazardKind::parse).collect()
 }
 
 fn check(access: &Access, Resolved { route, resource }: &Resolved, is_read: bool) -> Result<(), Denial> {

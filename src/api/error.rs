@@ -2,6 +2,8 @@
 //!
 //! `docs/reference/http-api.md` lists the codes and what to do about each.
 
+use std::collections::BTreeSet;
+
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
@@ -10,9 +12,9 @@ use crate::http::headers::{FORMER_LEADER, JSON, warn};
 use crate::wire::decode::{AppError, BodyError};
 use crate::wire::deployment::locked_json;
 use platformd_base::store::ReadError;
-use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
+use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode, HazardInfo};
 use platformd_core::domain::violation::truncated;
-use platformd_core::domain::{Denial, Level};
+use platformd_core::domain::{Denial, Hazard, Level};
 use platformd_core::state::joins::JoinRefusal;
 use platformd_master::agent_client::AgentError;
 use platformd_master::service::ServiceError;
@@ -180,6 +182,7 @@ impl From<ServiceError> for ApiError {
             )
             .with_code(ErrorCode::HostInUse),
             ServiceError::Invalid(message) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, message),
+            ServiceError::Hazards(hazards) => hazard_refusal(&hazards),
             ServiceError::Join(refusal) => join_refusal(&refusal),
             ServiceError::AppExists(app) => {
                 Self::new(StatusCode::CONFLICT, format!("An app with id [{app}] already exists."))
@@ -269,6 +272,24 @@ impl IntoResponse for ApiError {
         }
         response
     }
+}
+
+/// The message alone is enough for a client that knows no hazards.
+fn hazard_refusal(hazards: &[Hazard]) -> ApiError {
+    let kinds: BTreeSet<&str> = hazards.iter().map(|hazard| hazard.kind.name()).collect();
+    let first_of_kinds = hazards.chunk_by(|one, other| one.kind == other.kind).filter_map(<[Hazard]>::first);
+    let effects: Vec<&str> = first_of_kinds.map(|hazard| hazard.message.as_str()).collect();
+    let more = match hazards.len() - effects.len() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    let message = format!(
+        "Nothing was changed: {}{more}. To go on, repeat the request with ?accept={}, or pass --yes to platformd 0.5.0 or later.",
+        effects.join("; "),
+        Vec::from_iter(kinds).join(",")
+    );
+    let body = json!({ "message": message, "code": ErrorCode::Hazard, "hazards": HazardInfo::list(hazards) });
+    ApiError::with_body(StatusCode::UNPROCESSABLE_ENTITY, body).with_code(ErrorCode::Hazard)
 }
 
 fn join_refusal(refusal: &JoinRefusal) -> ApiError {

@@ -93,7 +93,8 @@ pub(super) fn describe(routes: &[Route]) -> String {
         "title": "platformd",
         "version": env!("CARGO_PKG_VERSION"),
         "description": "Marathon's API is below /v2, platformd's own and that of Consul below /v1. Paths of apps may be encoded as one segment \
-                        (team%2Fweb) or written with slashes. With the query parameter dc, a linked datacenter handles the request.",
+                        (team%2Fweb) or written with slashes. With the query parameter dc, a linked datacenter handles the request. \
+                        Any change takes the query parameter accept, with the kinds of its hazards, separated by commas.",
         "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
     });
     let (info, paths) = (info.to_string(), Value::Object(paths).to_string());

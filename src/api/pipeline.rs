@@ -140,8 +140,9 @@ fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
     if !route.rules.rejects_unknown_parameters || route.is_refusal() {
         return Ok(());
     }
-    let Some(name) =
-        query.names().find(|name| *name != "dc" && route.query.iter().all(|known| known != name))
+    let Some(name) = query
+        .names()
+        .find(|name| !["dc", "accept"].contains(name) && route.query.iter().all(|known| known != name))
     else {
         return Ok(());
     };

@@ -154,7 +154,7 @@ impl Documents {
 
     /// The warnings in the body of a response, with their places.
     pub fn describe_warnings(&self, warnings: &[Warning], scope: Scope) -> Vec<String> {
-        let describe = |Warning { path, message }: &Warning| match self.resolve(path, scope) {
+        let describe = |Warning { path, message, .. }: &Warning| match self.resolve(path, scope) {
             Some((index, path)) => format!("{}: {message}", self.place(index, path)),
             None => message.clone(),
         };

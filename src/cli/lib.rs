@@ -29,6 +29,7 @@ pub mod program;
 pub use self::args::{
     EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,
 };
+pub use self::client::consent::{ChangeAddress, Consent};
 pub use self::client::http::MasterClient;
 pub use self::client::master_address::MasterAddress;
 pub use self::commands::jobs::JobCommand;

@@ -112,8 +112,13 @@ impl Problems {
         let scored = known.iter().map(|known| (similarity(known), known));
         let best = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
         self.warn("unknown field", &format!("{path}/{name}"));
-        if let (Some((_, known)), Some(warning)) = (best, self.0.borrow_mut().warnings.last_mut()) {
-            warning.message.push_str(&format!("; did you mean '{known}'?"));
+        if let Some(warning) = self.0.borrow_mut().warnings.last_mut() {
+            let advice = best.map(|(_, known)| format!("; did you mean '{known}'?"));
+            warning.refusal = Some(format!(
+                "is unknown{}",
+                advice.as_deref().unwrap_or("; remove it, or move it to its place")
+            ));
+            warning.message.extend(advice);
         }
     }
 
@@ -122,7 +127,7 @@ impl Problems {
         let warnings = &mut self.0.borrow_mut().warnings;
         if warnings.len() < WARNINGS_MAX {
             let path: String = path.chars().take(WARNING_PATH_CHARS_MAX).collect();
-            warnings.push(Warning { message: format!("{what} '{path}'"), path });
+            warnings.push(Warning::new(path.clone(), format!("{what} '{path}'")));
         }
     }
 

@@ -40,19 +40,14 @@ pub(super) async fn put(
     Admitted(caller): Admitted,
     Resource { id, .. }: Resource,
     JsonBytes(bytes): JsonBytes,
-) -> Result<Response, ApiError> {
+) -> Result<Json<AutoscaledApps>, ApiError> {
     let request: PolicyRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
     let policy = AutoscalePolicy::from(request);
     let violations = policy.violations();
     if !violations.is_empty() {
         return Err(invalid_fields(&violations));
     }
-    let before = context.store().snapshot();
-    let mut response = set(&context, &caller, &id, Some(policy)).await?.into_response();
-    let current = AppId::parse(&id).ok().and_then(|app| before.current(&app));
-    let warning = current.and_then(|it| it.spec.data()?.scaling_warning(it.spec.instances, policy.max));
-    warn(&mut response, warning.as_slice());
-    Ok(response)
+    set(&context, &caller, &id, Some(policy)).await
 }
 
 pub(super) async fn delete(

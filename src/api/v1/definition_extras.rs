@@ -74,9 +74,7 @@ impl Extras {
                     violations.push(Violation::new(path + "/id", "is defined twice; remove one"));
                 }
                 Ok(job) => {
-                    warnings.extend(
-                        job.warnings.iter().map(|it| Warning { path: path.clone(), message: it.clone() }),
-                    );
+                    warnings.extend(job.warnings.iter().map(|it| Warning::new(path.clone(), it.clone())));
                     extras.jobs.push((path, job));
                 }
                 Err(AppError::InvalidJson(found) | AppError::NotValid(found)) => {
@@ -165,9 +163,6 @@ impl Extras {
                 continue;
             }
             let before = stored.map(|it| json!(Policy::from(it)));
-            let spec = planned.app(state, app).filter(|_| before.is_none());
-            let warning = spec.and_then(|spec| spec.data()?.scaling_warning(spec.instances, policy.max));
-            warnings.extend(warning.map(|message| Warning { path: path.clone(), message }));
             add(
                 ExtraKind::Autoscaling,
                 app.as_str(),

@@ -18,7 +18,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::extract::decoding::decode_json;
 use crate::server::write_request::{WriteRequest, deployment_response};
-use crate::wire::changes::{aborted_migrations, describe_preview, describe_start, migrations_to_abort};
+use crate::wire::changes::{describe_preview, describe_start};
 use crate::wire::decode::AppError;
 use crate::wire::definitions::{Decoder, minimal_json, with_warnings};
 use crate::wire::limits::check_listed;
@@ -114,7 +114,6 @@ pub(crate) async fn deploy(
     let deployment = result.map_err(|error| refused(error, &response.warnings))?;
     add_warnings(&mut response.warnings, &deployment.warnings, &paths);
     let state = context.store().snapshot();
-    response.dangers.extend(aborted_migrations(&state, &deployment));
     describe_start(&state, &deployment, &mut response);
     Ok(deployment_response(StatusCode::OK, &json!(response), &deployment))
 }
@@ -138,7 +137,6 @@ fn add_preview(
         response.preview = Some(Preview::default());
         if let (Some(preview), Some(definitions)) = (preview, definitions) {
             add_warnings(&mut response.warnings, &preview.warnings, &definitions.paths);
-            response.dangers.extend(migrations_to_abort(view, &preview));
             describe_preview(view, &preview, response);
         }
     }
@@ -159,9 +157,8 @@ fn decode_secrets(secrets: Option<Value>) -> Result<Vec<(String, Plaintext)>, Ap
 
 /// `paths` has the place of each app in the request.
 fn add_warnings(warnings: &mut Vec<Warning>, of_apps: &[(AppId, String)], paths: &BTreeMap<AppId, String>) {
-    warnings.extend(of_apps.iter().take(APP_WARNINGS_MAX).map(|(app, message)| Warning {
-        path: format!("{}/secrets", paths.get(app).map_or("", String::as_str)),
-        message: message.clone(),
+    warnings.extend(of_apps.iter().take(APP_WARNINGS_MAX).map(|(app, message)| {
+        Warning::new(format!("{}/secrets", paths.get(app).map_or("", String::as_str)), message.clone())
     }));
 }
 

@@ -15,7 +15,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::route::Resource;
 use crate::server::write_request::{WriteRequest, deployment_response};
-use crate::wire::changes::{describe_preview, describe_start, interrupted_work, release_changes};
+use crate::wire::changes::{describe_preview, describe_start, left_apps, release_changes};
 use crate::wire::decode::parse_body;
 use platformd_base::env::blocking;
 use platformd_core::api_types::definitions::{DeployResponse, Warning};
@@ -112,8 +112,7 @@ pub(super) async fn roll_back_app(
 }
 
 fn with_notes(notes: &[(AppId, String)]) -> DeployResponse {
-    let warning =
-        |(app, message): &(AppId, String)| Warning { path: app.to_string(), message: message.clone() };
+    let warning = |(app, message): &(AppId, String)| Warning::new(app.to_string(), message.clone());
     DeployResponse {
         warnings: notes.iter().take(LISTED_MAX).map(warning).collect(),
         ..DeployResponse::default()
@@ -130,7 +129,7 @@ async fn preview(
     let work = move || -> Result<DeployResponse, ApiError> {
         let preview = context.service.preview_project(&request.caller, &view, &id, &edit)?;
         let mut response = with_notes(&preview.warnings);
-        response.dangers = interrupted_work(&view, &request.caller.access, &preview);
+        response.warnings.extend(left_apps(&view, &request.caller.access, &preview));
         describe_preview(&view, &preview, &mut response);
         Ok(response)
     };

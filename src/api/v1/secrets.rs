@@ -1,5 +1,7 @@
 //! `/v1/secrets` and `/v1/recovery-key`.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, Uri, header};
@@ -149,6 +151,8 @@ async fn set(
 ) -> Result<Vec<SecretResult>, ApiError> {
     let outcomes = context.service.set_secrets(caller, secrets).await?;
     let state = context.store().snapshot();
+    let has_changed = outcomes.iter().any(|it| matches!(it, SecretOutcome::Changed));
+    let users = if has_changed { secret_users(&state) } else { BTreeMap::new() };
     let describe = |((name, value), outcome): (&(String, Plaintext), SecretOutcome)| {
         let result = match outcome {
             SecretOutcome::Created => SecretResultKind::Created,
@@ -157,10 +161,21 @@ async fn set(
         };
         let name = secret_name(name);
         let storage = storage_warning(&state, caller, [secret_storage(&state, &name, false)]);
-        let warnings = storage.into_iter().chain(value_warning(value.expose()).map(str::to_owned)).collect();
+        let of_value = value_warning(value.expose()).map(str::to_owned);
+        let of_data = users.get(&name).filter(|_| result == SecretResultKind::Changed);
+        let of_data = of_data.and_then(|users| data_warning(&state, caller, users));
+        let warnings = [storage, of_value, of_data].into_iter().flatten().collect();
         SecretResult { name, result, warnings }
     };
     Ok(secrets.iter().zip(outcomes).map(describe).collect())
+}
+
+fn data_warning(state: &ClusterState, caller: &Caller, users: &[SecretUser<'_>]) -> Option<String> {
+    users.iter().filter(|user| user.is_visible_to(caller)).find_map(|user| {
+        let SecretUser::App(app) = user else { return None };
+        state.current(app).filter(|it| it.spec.is_writing_service())?;
+        Some(format!("{app} has data; a database keeps its old password until you change it there"))
+    })
 }
 
 /// Nobody can read the value later to find these.

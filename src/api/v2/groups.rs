@@ -24,6 +24,7 @@ use crate::wire::group::{GroupUpdate, GroupUpdateKind, decode_group, decode_grou
 use crate::wire::pod::status_json;
 use platformd_base::env::blocking;
 use platformd_core::api_types::definitions::Warning;
+use platformd_core::api_types::error::HazardInfo;
 use platformd_core::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
 use platformd_core::state::ClusterState;
 use platformd_master::service::GroupEdit;
@@ -173,10 +174,15 @@ pub(crate) async fn put(
     let GroupUpdate { group, change, warnings } = parse(&id, &request).await?;
     let edit = to_group_edit(group, change);
     let mut response = if request.query.flag("dryRun", false) {
-        let plan = context.service.plan_group(&request.caller, edit).await?;
+        let (plan, hazards) = context.service.plan_group(&request.caller, edit).await?;
         let state = context.store().snapshot();
         let steps: Vec<Value> = plan.steps.iter().map(|step| step_json(&state, step)).collect();
-        Json(json!({ "steps": steps })).into_response()
+        // Without hazards, the body is Marathon's.
+        let body = match HazardInfo::list(&hazards) {
+            hazards if hazards.is_empty() => json!({ "steps": steps }),
+            hazards => json!({ "steps": steps, "hazards": hazards }),
+        };
+        Json(body).into_response()
     } else {
         let started = context.service.edit_group(edit, request.options(false)).await?;
         started_response(StatusCode::OK, &started)

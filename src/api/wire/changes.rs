@@ -7,34 +7,23 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::definitions::full_json;
-use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::definitions::{
-    self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started,
+    self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started, Warning,
 };
+use platformd_core::api_types::error::HazardInfo;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
-use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec, SpecVersion};
+use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec};
 use platformd_core::state::{ClusterState, Release, ReleaseOutcome};
-use platformd_master::service::{Preview, StartedDeployment, port_warnings, release_info};
+use platformd_master::service::{Preview, StartedDeployment, release_info};
 
 /// Maximum number of listed fields per app.
 const FIELDS_MAX: usize = 100;
 
-const DANGERS_MAX: usize = 100;
+/// Maximum number of apps that get a warning about a cancelled deployment.
+const LEFT_APPS_MAX: usize = 100;
 
 pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response: &mut DeployResponse) {
-    // As dangers, they are confirmed before anything changes.
-    response.warnings.retain(|warning| !preview.dangers.contains(&warning.message));
-    response.dangers.extend(preview.dangers.iter().cloned());
-    for change in &preview.apps {
-        let app = &change.app;
-        let of_ports = change.spec.as_ref().map(|spec| port_warnings(state, spec)).unwrap_or_default();
-        response.warnings.retain(|warning| !of_ports.contains(&warning.message));
-        response.dangers.extend(of_ports.iter().map(|text| format!("{app}: {text}")));
-        if let (Some(current), Some(new)) = (state.current(app), &change.spec) {
-            response.dangers.extend(current.spec.dangers_of_change(app, new));
-        }
-    }
-    response.dangers.truncate(DANGERS_MAX);
+    response.hazards = HazardInfo::list(&preview.hazards);
     response.preview = Some(definitions::Preview {
         changes: changes_of(state, preview),
         locked_by: preview.locked_by.iter().map(ToString::to_string).collect(),
@@ -42,32 +31,8 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
     });
 }
 
-/// The migrations that a deployment would stop.
-pub(crate) fn migrations_to_abort(state: &ClusterState, preview: &Preview) -> Vec<String> {
-    let is_running = |app: &&AppId| state.has_live_run(app);
-    replaced_apps(preview).filter(is_running).map(AppDataInfo::describe_abort).take(DANGERS_MAX).collect()
-}
-
-/// As [`migrations_to_abort`], right after the start of the deployment.
-pub(crate) fn aborted_migrations(state: &ClusterState, started: &StartedDeployment) -> Vec<String> {
-    let changes = state.find_deployment(&started.deployment).into_iter().flat_map(|row| &row.changes);
-    let is_aborted = |app: &&AppId| {
-        state.has_live_run(app) && state.app_instances(app).any(|row| row.is_live() && state.is_outdated(row))
-    };
-    changes
-        .map(|change| &change.app)
-        .filter(is_aborted)
-        .map(AppDataInfo::describe_abort)
-        .take(DANGERS_MAX)
-        .collect()
-}
-
-fn replaced_apps(preview: &Preview) -> impl Iterator<Item = &AppId> {
-    preview.apps.iter().filter(|change| change.replaces_instances).map(|change| &change.app)
-}
-
-/// The work that a rollback would interrupt, as far as `access` may see it.
-pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<String> {
+/// A warning for each app whose deployment a rollback would cancel, as far as `access` may see it.
+pub(crate) fn left_apps(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<Warning> {
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
     let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| {
@@ -82,12 +47,13 @@ pub(crate) fn interrupted_work(state: &ClusterState, access: &Access, preview: &
         let project = app.project().filter(|project| !state.releases_of(project).is_empty());
         let remedy =
             project.map(|project| format!("; 'platformd rollback {project}' undoes the whole release"));
-        format!(
+        let message = format!(
             "{app} keeps its new definition, but its deployment is cancelled{}",
             remedy.unwrap_or_default()
-        )
+        );
+        Warning::new(app.to_string(), message)
     });
-    migrations_to_abort(state, preview).into_iter().chain(left).take(DANGERS_MAX).collect()
+    left.take(LEFT_APPS_MAX).collect()
 }
 
 /// Reads all from `state`, so that a repeated request gets the same answer.
@@ -101,17 +67,10 @@ pub(crate) fn describe_start(
         deleted.extend(
             row.actions().filter(|action| action.kind == ActionKind::Stop).map(|action| action.app.clone()),
         );
-        for change in &row.changes {
-            let stored = |version: Option<SpecVersion>| state.versions.get(&(change.app.clone(), version?));
-            if let (Some(before), Some(after)) = (stored(change.before), stored(change.after)) {
-                response.dangers.extend(before.spec.dangers_of_change(&change.app, &after.spec));
-            }
-        }
         for (project, release) in state.releases_of_deployment(row) {
             response.releases.push(release_info(state, &project, release));
         }
     }
-    response.dangers.truncate(DANGERS_MAX);
     response.started = Some(Started {
         deployment_id: started.deployment.to_string(),
         version: started.version.to_string(),

@@ -12,6 +12,7 @@ use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::consent::send_with_consent;
 use super::json::Json;
 pub use super::master_client::MasterClient;
 use super::master_client::{Effect, MasterConnection, NoResponse};
@@ -155,14 +156,18 @@ pub async fn send_request<T: DeserializeOwned>(
     send(master, method, path, body).await?.into_result(master)
 }
 
-/// Sends a request with an optional JSON body and returns the response, whatever its status.
+/// Sends a request with an optional JSON body and returns the response, whatever its status. Hazards need consent.
 pub async fn send(
     master: &MasterClient,
     method: Method,
     path: &str,
     body: Option<Json>,
 ) -> Result<Response, ExitError> {
-    Ok(send_with_key(master, method, path, body, None).await?)
+    let (method, body) = (&method, &body);
+    let send = |path: String| async move {
+        Ok(send_with_key(master, method.clone(), &path, body.clone(), None).await?)
+    };
+    send_with_consent(master, path, send).await
 }
 
 /// Like [`send`], but retries the request while masters elect another leader, and on the next master if one fails. An
@@ -173,13 +178,22 @@ pub async fn send_change(
     path: &str,
     body: Option<Json>,
 ) -> Result<Response, ExitError> {
+    send_with_consent(master, path, |path| send_with_retries(master, &method, path, body.as_ref())).await
+}
+
+async fn send_with_retries(
+    master: &MasterClient,
+    method: &Method,
+    path: String,
+    body: Option<&Json>,
+) -> Result<Response, ExitError> {
     let key = random_uuid().hyphenated().to_string();
     let mut until = None;
     let mut attempts = 0;
     loop {
         let is_retry = attempts > 0;
         attempts += 1;
-        let mut result = send_with_key(master, method.clone(), path, body.clone(), Some(&key)).await;
+        let mut result = send_with_key(master, method.clone(), &path, body.cloned(), Some(&key)).await;
         let may_retry = match &mut result {
             Ok(response) => {
                 [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status)

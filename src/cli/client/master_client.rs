@@ -14,8 +14,10 @@ use hyper::http::request;
 use hyper::{Request, Response, StatusCode, header};
 use tokio::time::timeout;
 
+use super::consent::Consent;
 use super::master_urls::{MasterUrl, MasterUrls};
 use crate::output::print_note;
+use crate::output::screen::confirm;
 use crate::{ExitError, exit_code};
 use platformd_base::env::net::TcpStream;
 use platformd_base::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
@@ -42,6 +44,7 @@ pub struct MasterClient {
     has_datacenters: Arc<AtomicBool>,
     /// Whether requests ask for the master's own copy of the state.
     pub(crate) reads_copy: bool,
+    pub consent: Consent,
     /// `None` unless the URLs start with `https://`.
     https: Option<HttpsConnector>,
 }
@@ -123,6 +126,7 @@ impl MasterClient {
             datacenter: None,
             has_datacenters,
             reads_copy: false,
+            consent: Consent::default(),
             https,
         })
     }
@@ -134,6 +138,11 @@ impl MasterClient {
             return Self::with(url, None, Trust::System);
         }
         Ok(Self { url, authorization: None, context: None, datacenter: None, ..self.clone() })
+    }
+
+    /// Guards against a slip: asks on a terminal, unless the command has `--yes`.
+    pub(crate) fn confirm(&self, question: &str) -> Result<(), ExitError> {
+        if self.consent == Consent::Given { Ok(()) } else { confirm(question) }
     }
 
     pub(crate) fn has_token(&self) -> bool {

@@ -12,7 +12,7 @@ use crate::commands::{
     autoscale, changes, deploy, events, exec, files, import, kv, logs, ps, releases, rollback, status, top,
     update, volumes, wait,
 };
-use crate::{ExitError, MasterAddress, OutputFormat};
+use crate::{ChangeAddress, ExitError, MasterAddress, OutputFormat};
 use platformd_core::domain::parse_duration;
 
 const DEPLOY_EXAMPLE: &str = r"Example of a file, in YAML:
@@ -80,7 +80,7 @@ pub enum AppCommand {
     #[command(after_long_help = DEPLOY_EXAMPLE)]
     Deploy {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: deploy::DeployFlags,
         #[command(flatten)]
@@ -95,7 +95,7 @@ pub enum AppCommand {
     #[command(after_help = "Example:\n  platformd import --from http://old-marathon:8080 --dry-run")]
     Import {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: ImportFlags,
         #[command(flatten)]
@@ -107,7 +107,7 @@ pub enum AppCommand {
                             platformd run --name files --port 9000 -- 'python3 -m http.server $PORT0'")]
     Run {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: RunFlags,
         #[command(flatten)]
@@ -118,7 +118,7 @@ pub enum AppCommand {
                             platformd update web --env COLOR=green --mem 256")]
     Update {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Path of the app
         app: String,
         #[command(flatten)]
@@ -166,14 +166,11 @@ pub enum AppCommand {
     /// Change the number of instances of an app
     Scale {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Path of the app
         app: String,
         /// Desired number of instances
         instances: u32,
-        /// Do not ask before stopping a migration or instances with volumes, or before several share one
-        #[arg(short, long)]
-        yes: bool,
         #[command(flatten)]
         force: Force,
         #[command(flatten)]
@@ -184,26 +181,14 @@ pub enum AppCommand {
                             platformd autoscale web --off")]
     Autoscale {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: autoscale::AutoscaleFlags,
     },
     /// Replace all instances of apps or projects step by step, or one instance by its id
-    Restart {
-        #[command(flatten)]
-        flags: AppsFlags,
-        /// Do not ask before interrupting a migration, or the database that it works on
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Restart(AppsFlags),
     /// Stop apps or projects without deleting them: scale them to 0
-    Stop {
-        #[command(flatten)]
-        flags: AppsFlags,
-        /// Do not ask before stopping a group, several apps, a running migration, or apps with persistent volumes
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Stop(AppsFlags),
     /// Start stopped apps or projects with their earlier number of instances
     Start(AppsFlags),
     /// Go back to the previous release of a project, or the previous definition of an app
@@ -270,16 +255,13 @@ pub enum AppCommand {
     /// Delete apps or projects, and stop their instances
     Delete {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Paths of apps, projects or other groups
         #[arg(required = true, value_name = "APP")]
         apps: Vec<String>,
         /// Delete their persistent volumes at once, instead of after the agents' --volume-retention
         #[arg(long)]
         purge: bool,
-        /// Do not ask before deleting a group, several apps, a running migration, or apps with persistent volumes
-        #[arg(short, long)]
-        yes: bool,
         #[command(flatten)]
         follow: FollowFlags,
     },
@@ -289,7 +271,7 @@ pub enum AppCommand {
 #[derive(Clone, Debug, PartialEq, clap::Args)]
 pub struct AppsFlags {
     #[command(flatten)]
-    master: MasterAddress,
+    master: ChangeAddress,
     /// Paths of apps, projects or other groups
     #[arg(required = true, value_name = "APP")]
     apps: Vec<String>,
@@ -332,7 +314,7 @@ pub(crate) fn run(
                 context: None,
                 dc: None,
                 is_other_cluster: true,
-                ..master.clone()
+                ..master.address.clone()
             };
             import::import(&master.connect()?, &marathon.connect()?, &flags, &follow).await
         }),
@@ -359,14 +341,14 @@ pub(crate) fn run(
         AppCommand::Autoscale { master, flags } => {
             Box::pin(async move { autoscale::autoscale(&master.connect()?, &flags).await })
         }
-        AppCommand::Scale { master, app, instances, yes, force, follow } => Box::pin(async move {
-            changes::scale(&master.connect()?, &app, instances, force.force, yes, &follow).await
+        AppCommand::Scale { master, app, instances, force, follow } => Box::pin(async move {
+            changes::scale(&master.connect()?, &app, instances, force.force, &follow).await
         }),
-        AppCommand::Restart { flags: AppsFlags { master, apps, force, follow }, yes } => Box::pin(
-            async move { changes::restart(&master.connect()?, &apps, force.force, yes, &follow).await },
-        ),
-        AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
-            Box::pin(async move { changes::stop(&master.connect()?, &apps, force.force, yes, &follow).await })
+        AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
+            Box::pin(async move { changes::restart(&master.connect()?, &apps, force.force, &follow).await })
+        }
+        AppCommand::Stop(AppsFlags { master, apps, force, follow }) => {
+            Box::pin(async move { changes::stop(&master.connect()?, &apps, force.force, &follow).await })
         }
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {
             Box::pin(async move { changes::start(&master.connect()?, &apps, force.force, &follow).await })
@@ -391,8 +373,8 @@ pub(crate) fn run(
         AppCommand::Lock { master, flags } => {
             Box::pin(async move { lock::lock(&master.connect()?, &flags).await })
         }
-        AppCommand::Delete { master, apps, purge, yes, follow } => {
-            Box::pin(async move { changes::delete(&master.connect()?, &apps, purge, yes, &follow).await })
+        AppCommand::Delete { master, apps, purge, follow } => {
+            Box::pin(async move { changes::delete(&master.connect()?, &apps, purge, &follow).await })
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::client::without_leader::{FindLocalMaster, look};
 use crate::output::lists::format_agents;
 use crate::output::screen::Screen;
 use crate::output::{now, print};
-use crate::{ExitError, MasterAddress, OutputFormat};
+use crate::{ChangeAddress, ExitError, MasterAddress, OutputFormat};
 use platformd_core::api_types::agents::AgentList;
 
 #[derive(Clone, Debug, PartialEq, clap::Subcommand)]
@@ -15,7 +15,7 @@ pub enum AgentsCommand {
     /// Drain agents: move their tasks to other agents and place no new ones on them
     Drain {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: drain::DrainFlags,
     },
@@ -30,7 +30,7 @@ pub enum AgentsCommand {
     /// Remove agents that are gone for good
     Remove {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Ids or host names of the agents
         #[arg(required = true, value_name = "AGENT")]
         agents: Vec<String>,
@@ -38,9 +38,6 @@ pub enum AgentsCommand {
         /// 'platformd volumes recover' first
         #[arg(long)]
         force: bool,
-        /// Do not ask before volumes are given up
-        #[arg(short, long)]
-        yes: bool,
     },
     /// List agents with status and resources
     #[command(alias = "ls")]
@@ -57,8 +54,8 @@ pub(crate) async fn run(command: AgentsCommand, local: FindLocalMaster) -> Resul
     match command {
         AgentsCommand::Drain { master, flags } => drain::drain(&master.connect()?, &flags).await,
         AgentsCommand::Activate { master, agents } => drain::activate(&master.connect()?, &agents).await,
-        AgentsCommand::Remove { master, agents, force, yes } => {
-            super::remove_agents::run(&master.connect()?, &agents, force, yes).await
+        AgentsCommand::Remove { master, agents, force } => {
+            super::remove_agents::run(&master.connect()?, &agents, force).await
         }
         AgentsCommand::List { master, output } => {
             look(&master, &local, async |it| list(it, output).await).await

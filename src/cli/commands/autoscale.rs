@@ -39,9 +39,6 @@ pub struct AutoscaleFlags {
     /// Stop autoscaling, and keep the current number of instances
     #[arg(long, requires = "app", conflicts_with_all = ["min", "max", "cpu", "requests", "cooldown"])]
     off: bool,
-    /// Do not ask before several instances share a volume
-    #[arg(short, long)]
-    yes: bool,
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
     output: OutputFormat,
@@ -83,10 +80,6 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
     let response = match &app {
         Some(app) if flags.off || request.is_some() => {
             master.announce();
-            if let Some(max) = flags.max.filter(|_| !flags.yes) {
-                let data = super::app_data::of_ids(master, [app.as_str()].into()).await;
-                super::app_data::confirm_scale_up(&data, max)?;
-            }
             let method = if flags.off { Method::DELETE } else { Method::PUT };
             let body = request.as_ref().map(Json::of);
             send_change(master, method, &format!("/v1/apps{app}/autoscaling"), body).await?.with_notes()

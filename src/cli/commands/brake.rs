@@ -5,7 +5,7 @@ use hyper::Method;
 
 use crate::client::http::{self, MasterClient, send_request};
 use crate::output::print;
-use crate::{ExitError, MasterAddress};
+use crate::{ChangeAddress, ExitError};
 use platformd_core::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
 
 #[derive(Clone, Debug, PartialEq, Subcommand)]
@@ -13,7 +13,7 @@ pub enum BrakeCommand {
     /// Release the brake: replace the instances of lost agents, or make a restored cluster run what its state says
     Release {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Also if apps of a restored cluster then start with empty or earlier volumes
         #[arg(long)]
         force: bool,

@@ -21,7 +21,7 @@ use crate::output::{print, print_note};
 use crate::{ExitError, FollowFlags, exit_code};
 use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
-use platformd_core::domain::{AppId, TaskId};
+use platformd_core::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
 pub(super) const COMPARED_VERSIONS_MAX: usize = 20;
@@ -31,7 +31,6 @@ pub(crate) async fn scale(
     name: &str,
     instances: u32,
     force: bool,
-    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let names = [name.to_owned()];
@@ -39,15 +38,7 @@ pub(crate) async fn scale(
     if let Some(group) = groups.first() {
         return Err(not_found(master, &group.id).await);
     }
-    let data = app_data::of_apps(master, &apps).await.unwrap_or_default();
-    let has_data = app_data::announce_scaling(&data, instances);
     master.announce();
-    if !is_confirmed {
-        let question = question_for(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data);
-        let interruption = app_data::interruption(&apps, &data).filter(|_| instances == 0);
-        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
-        app_data::confirm_scale_up(&data, instances)?;
-    }
     let requests =
         apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", instances)))).collect();
     follow(master, &send_each(master, requests, ChangeKind::Scale, force).await?, follow_flags).await
@@ -57,19 +48,11 @@ pub(crate) async fn stop(
     master: &MasterClient,
     names: &[String],
     force: bool,
-    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let targets = find_each(master, names).await?;
-    let all_apps = targets.all_apps();
-    let data = app_data::of_apps(master, &all_apps).await.unwrap_or_default();
-    let has_data = app_data::announce_scaling(&data, 0);
     master.announce();
-    if !is_confirmed {
-        let interruption = app_data::interruption(&all_apps, &data);
-        let question = targets.question("Stop", names, has_data);
-        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
-    }
+    targets.question("Stop", names, false).map_or(Ok(()), |question| master.confirm(&question))?;
     let requests =
         targets.apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", 0)))).collect();
     let mut changes = send_each(master, requests, ChangeKind::Scale, force).await?;
@@ -126,22 +109,14 @@ pub(crate) async fn restart(
     master: &MasterClient,
     names: &[String],
     force: bool,
-    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     if let [name] = names
         && let Source::Task(task) = logs::find(master, name).await?
     {
-        return restart_instance(master, name, &task, is_confirmed).await;
+        return restart_instance(master, name, &task).await;
     }
-    let targets = find_each(master, names).await?;
-    let all_apps = targets.all_apps();
-    let data = app_data::of_ids(master, all_apps.iter().map(|(id, _)| id.as_str()).collect()).await;
-    app_data::announce_restart(&data);
-    if !is_confirmed {
-        app_data::confirm_interruption(app_data::interruption(&all_apps, &data).as_deref(), None)?;
-    }
-    let Targets { apps, groups } = targets;
+    let Targets { apps, groups } = find_each(master, names).await?;
     for (id, _) in apps.iter().filter(|(_, app)| app.is_stopped()) {
         print_note(&format!("{id} is stopped; 'platformd start {id}' starts it"));
     }
@@ -154,23 +129,7 @@ pub(crate) async fn restart(
 }
 
 /// Kills a task, so that it is replaced. There is no deployment to wait for.
-async fn restart_instance(
-    master: &MasterClient,
-    name: &str,
-    task: &str,
-    is_confirmed: bool,
-) -> Result<(), ExitError> {
-    let mut owner = Vec::new();
-    if let Some(id) = TaskId::new(task).app()
-        && let Some(OneApp { app }) = get_optional(master, &api_path(&id)).await?
-    {
-        owner.push((id, app));
-    }
-    let data = app_data::of_ids(master, owner.iter().map(|(id, _)| id.as_str()).collect()).await;
-    let interruption = app_data::interruption(&owner, &data);
-    if !is_confirmed {
-        app_data::confirm_interruption(interruption.as_deref(), None)?;
-    }
+async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Result<(), ExitError> {
     let body = Some(Json::field("ids", [task]));
     // A retry cannot kill the replacement, which has another task id.
     let response = send_change(master, Method::POST, "/v2/tasks/delete", body).await?;
@@ -181,12 +140,6 @@ async fn restart_instance(
         }
         return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
     };
-    app_data::announce_restart(&data);
-    // Unlike the answer to a deployment, that of a kill has no warnings.
-    let abort = app_data::running_migration(&owner).map(AppDataInfo::describe_abort);
-    if let Some(warning) = abort.or(interruption) {
-        print_note(&warning);
-    }
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
 }
 
@@ -194,7 +147,6 @@ pub(crate) async fn delete(
     master: &MasterClient,
     names: &[String],
     is_purge: bool,
-    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     if names.iter().any(|name| name == "/") {
@@ -205,21 +157,12 @@ pub(crate) async fn delete(
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
     let all_apps = targets.all_apps();
     let data = app_data::of_apps(master, &all_apps).await?;
-    let mut interruption = app_data::interruption(&all_apps, &data);
-    if let Some(text) = &mut interruption
-        && app_data::running_migration(&targets.apps).is_some()
-    {
-        text.push_str(". Services then no longer wait for it");
-    }
     let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
     to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
     volumes::announce_unpurged(master, &to_purge).await?;
     group::announce_secrets(master, &projects).await?;
     master.announce();
-    if !is_confirmed {
-        let question = targets.question("Delete", names, has_data);
-        app_data::confirm_interruption(interruption.as_deref(), question.as_deref())?;
-    }
+    targets.question("Delete", names, has_data).map_or(Ok(()), |question| master.confirm(&question))?;
     let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
     for group in &targets.groups {
@@ -229,7 +172,7 @@ pub(crate) async fn delete(
     follow(master, &changes, follow_flags).await
 }
 
-/// What to ask on a terminal before an action that takes several apps, or data, out of service.
+/// What to ask on a terminal before an action that takes several apps out of service, or deletes one with data.
 fn question_for(action: &str, names: &[String], has_data: bool) -> Option<String> {
     match names {
         [name] if has_data => Some(format!("{action} {name}?")),

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use hyper::{Method, StatusCode};
 
 pub use self::project::{LoadedProject, is_project};
-pub(super) use self::release::confirm_dangers;
+use crate::client::consent::print_hazards;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
 use crate::client::level::check_level;
@@ -48,9 +48,6 @@ pub struct DeployFlags {
     /// Note for the list of releases
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// Do not ask before a port loses its protection, a secret of a service with data changes, or a running migration is stopped
-    #[arg(short, long)]
-    yes: bool,
     /// Name of the project and its group, such as shop or team/shop [default: as in Compose]
     #[arg(long, help_heading = COMPOSE_HEADING)]
     name: Option<String>,
@@ -99,7 +96,6 @@ pub(crate) async fn deploy(
         files: _,
         exit_code: _,
         message: _,
-        yes: _,
         dry_run,
         prune,
         name,
@@ -124,17 +120,16 @@ pub(crate) async fn deploy(
     let mut request =
         directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
     check_level(master).await?;
-    let confirmed = release::prepare(master, &mut request, flags, force).await?;
+    release::prepare(&mut request, flags).await;
     let response = submit(master, request, force).await?;
     let mut warnings = warnings_in(&response.body);
-    warnings.retain(|warning| !confirmed.contains(&warning.message));
     print_warnings(&directory.take_warnings(&mut warnings))?;
     print_warnings(&documents.describe_warnings(&warnings, Scope::DEFINITIONS))?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
         directory.check(&response.body_or_default())?;
         return Err(documents.refusal(exit_code::USAGE, &response.body, Scope::DEFINITIONS));
     }
-    let Some(changes) = accepted_changes(response.into_result(master)?, flags, &confirmed)? else {
+    let Some(changes) = accepted_changes(response.into_result(master)?, flags)? else {
         return Ok(());
     };
     follow(master, &changes, follow_flags).await
@@ -161,15 +156,9 @@ async fn submit(master: &MasterClient, request: DeployRequest, force: bool) -> R
 }
 
 /// Prints the preview of a dry run, or else returns what to wait for.
-fn accepted_changes(
-    response: DeployResponse,
-    flags: &DeployFlags,
-    confirmed: &[String],
-) -> Result<Option<Vec<Change>>, ExitError> {
-    let DeployResponse { apps, started, preview, extras, dangers, releases, .. } = &response;
-    if dangers != confirmed {
-        print_warnings(dangers)?;
-    }
+fn accepted_changes(response: DeployResponse, flags: &DeployFlags) -> Result<Option<Vec<Change>>, ExitError> {
+    let DeployResponse { apps, started, preview, extras, hazards, releases, .. } = &response;
+    print_hazards(hazards);
     if let Some(preview) = preview {
         print(&preview::format(apps, preview, extras))?;
         let differs = !preview.changes.is_empty() || extras.iter().any(|extra| extra.change.is_some());

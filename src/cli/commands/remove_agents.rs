@@ -8,22 +8,16 @@ use super::drain::{drain_path, name};
 use super::{app_data, volumes};
 use crate::ExitError;
 use crate::client::http::{MasterClient, encode_segment, get, send_request};
-use crate::output::screen::confirm;
 use crate::output::table::age;
 use crate::output::{now, print, print_note};
 use platformd_core::api_types::agents::Agent;
 
-pub(super) async fn run(
-    master: &MasterClient,
-    agents: &[String],
-    force: bool,
-    is_confirmed: bool,
-) -> Result<(), ExitError> {
+pub(super) async fn run(master: &MasterClient, agents: &[String], force: bool) -> Result<(), ExitError> {
     for agent in agents {
         let volumes = volumes::all(master).await;
-        if force && announce_data(master, agent).await? && !is_confirmed {
+        if force && announce_data(master, agent).await? {
             master.announce();
-            confirm("Give this data up, and let its apps start empty?")?;
+            master.confirm("Give this data up, and let its apps start empty?")?;
         }
         let path = format!("/v1/agents/{}?force={force}", encode_segment(agent));
         let response: Agent = send_request(master, Method::DELETE, &path, None).await?;
@@ -42,7 +36,6 @@ async fn announce_data(master: &MasterClient, agent: &str) -> Result<bool, ExitE
     // The removal says what is wrong with the name.
     let Ok(Agent { id, .. }) = get(master, &drain_path(agent)).await else { return Ok(false) };
     let data = app_data::on_agent(master, &id).await?;
-    app_data::announce_move(&data);
     let needed: BTreeMap<_, _> = data.iter().flat_map(|it| &it.volumes).map(|it| (&it.id, it)).collect();
     for volume in needed.values() {
         let backup = match volume.backup.as_ref().and_then(|it| it.latest.as_ref()) {

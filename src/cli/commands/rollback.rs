@@ -9,8 +9,9 @@ use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use self::version::{RollbackTarget, find_rollback_target};
-use super::deploy::{confirm_dangers, preview};
+use super::deploy::preview;
 use super::releases;
+use crate::client::consent::print_hazards;
 use crate::client::http::{MasterClient, error_message, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::App;
@@ -19,7 +20,7 @@ use crate::follow::accepted::started_changes;
 use crate::follow::{Change, ChangeKind, Origin, follow, follow_as};
 use crate::groups::{self, Named};
 use crate::output::{print, print_note};
-use crate::{ExitError, FollowFlags, MasterAddress, apps, exit_code};
+use crate::{ChangeAddress, ExitError, FollowFlags, apps, exit_code};
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployResponse, Preview};
 use platformd_core::api_types::projects::{AppRollbackRequest, RollbackRequest, SecretChoice};
@@ -30,7 +31,7 @@ const PROJECT_HEADING: &str = "Projects and groups";
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct RollbackFlags {
     #[command(flatten)]
-    master: MasterAddress,
+    master: ChangeAddress,
     /// Path of an app, a project or a group
     app: String,
     /// A release from 'platformd releases', or a version from 'platformd status APP' [default: the last other one that worked]
@@ -39,9 +40,6 @@ pub struct RollbackFlags {
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before a dangerous change
-    #[arg(short, long)]
-    yes: bool,
     #[command(flatten)]
     follow: FollowFlags,
     /// Also roll back this service, although it writes data; may be repeated
@@ -84,12 +82,12 @@ async fn post(
     response.into_result(master)
 }
 
-/// Prints the notes and dangers of a dry run. With `--dry-run`, also prints its changes.
+/// Prints the notes of a dry run. With `--dry-run`, also prints its hazards and changes.
 fn review(response: DeployResponse, flags: &RollbackFlags) -> Result<Preview, ExitError> {
     response.warnings.iter().for_each(|warning| print_note(&warning.message));
-    confirm_dangers(&response.dangers, flags.yes || flags.dry_run)?;
     let planned = Preview { locked_by: Vec::new(), ..response.preview.unwrap_or_default() };
     if flags.dry_run {
+        print_hazards(&response.hazards);
         print(&preview::format(&[], &planned, &[]))?;
     }
     Ok(planned)

@@ -15,7 +15,7 @@ use crate::client::json::Json;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print, print_note};
-use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use crate::{ChangeAddress, ExitError, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::secrets::{NewRecoveryKey, SecretInfo, SecretList, SecretStorage};
 use platformd_core::domain::parse_secret_name;
 
@@ -59,7 +59,7 @@ pub enum AppSecretCommand {
     /// Every byte counts, also a final newline. On a terminal, asks for one line and does not show it.
     Set {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Path of the secret, such as /shop/db-password
         #[arg(required_unless_present = "from_file")]
         name: Option<String>,
@@ -69,9 +69,6 @@ pub enum AppSecretCommand {
         /// Store a file instead; repeat it for values that belong together, such as a certificate and its key
         #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["name", "generate"])]
         from_file: Vec<String>,
-        /// Do not ask before apps with volumes are upgraded
-        #[arg(short, long)]
-        yes: bool,
         /// Catches a value on the command line, so that no error repeats it.
         #[arg(hide = true)]
         unexpected: Vec<String>,
@@ -118,14 +115,14 @@ pub async fn run(command: AppSecretCommand) -> Result<(), ExitError> {
         AppSecretCommand::Set { master, name: Some(name), generate: true, .. } => {
             set::generate(&master.connect()?, &parse_name(&name)?).await
         }
-        AppSecretCommand::Set { master, name: Some(name), yes, .. } => {
+        AppSecretCommand::Set { master, name: Some(name), .. } => {
             let (master, name) = (master.connect()?, parse_name(&name)?);
             let value = set::read_value(&name)?;
-            set::set(&master, vec![(name, value)], yes).await
+            set::set(&master, vec![(name, value)]).await
         }
-        AppSecretCommand::Set { master, from_file, yes, .. } => {
+        AppSecretCommand::Set { master, from_file, .. } => {
             let values = from_file.iter().map(|flag| set::read_file(flag)).collect::<Result<_, _>>()?;
-            set::set(&master.connect()?, values, yes).await
+            set::set(&master.connect()?, values).await
         }
         AppSecretCommand::List { master, output } => list(&master.connect()?, output).await,
         AppSecretCommand::Delete { master, name, force } => {

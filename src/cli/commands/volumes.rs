@@ -19,7 +19,7 @@ use crate::follow::{Change, ChangeKind, follow};
 use crate::output::screen::{Screen, confirm};
 use crate::output::table::{Column, Width, column, format_table, rounded_to_nearest};
 use crate::output::{now, print, print_note};
-use crate::{ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
+use crate::{ChangeAddress, Consent, ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::error::ErrorBody;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, VolumeInfo, VolumeList};
@@ -71,14 +71,14 @@ pub enum VolumesCommand {
     /// Move a volume to another agent; its apps are stopped during the copy
     Move {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: moves::MoveFlags,
     },
     /// Bring a project or an app back with its newest backup, for example after its machine was lost
     Recover {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         flags: recover::RecoverFlags,
     },
@@ -93,7 +93,7 @@ pub enum VolumesCommand {
     /// Give a deleted or unclaimed volume, or a backup, to an app
     Restore {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Id of the volume, as 'platformd volumes list' shows it
         #[arg(required_unless_present = "backup")]
         volume: Option<String>,
@@ -108,13 +108,10 @@ pub enum VolumesCommand {
     /// Delete the data of volumes at once and for good
     Purge {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         /// Ids of volumes that are not in use
         #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
-        /// Do not ask
-        #[arg(short, long)]
-        yes: bool,
     },
     /// Save a volume that is not in use as a tar file
     Export {
@@ -128,7 +125,7 @@ pub enum VolumesCommand {
     /// Create a volume from a tar file, and give it to an app or a project
     Import {
         #[command(flatten)]
-        master: MasterAddress,
+        master: ChangeAddress,
         #[command(flatten)]
         source: transfer::ImportFlags,
         #[command(flatten)]
@@ -170,7 +167,7 @@ pub(crate) async fn run(command: VolumesCommand) -> Result<(), ExitError> {
         VolumesCommand::Restore { master, volume: Some(volume), app, flags, .. } => {
             restore(&master.connect()?, &volume, app, flags).await
         }
-        VolumesCommand::Purge { master, volumes, yes } => purge_named(&master.connect()?, volumes, yes).await,
+        VolumesCommand::Purge { master, volumes } => purge_named(&master.connect()?, volumes).await,
         VolumesCommand::Export { master, volume, file } => {
             transfer::export(&master.connect()?, &volume, &file).await
         }
@@ -281,8 +278,8 @@ async fn wait_for_swap(
     follow(master, &[change], &flags.follow).await
 }
 
-async fn purge_named(master: &MasterClient, names: Vec<String>, is_confirmed: bool) -> Result<(), ExitError> {
-    if !is_confirmed {
+async fn purge_named(master: &MasterClient, names: Vec<String>) -> Result<(), ExitError> {
+    if master.consent != Consent::Given {
         let VolumeList { mut volumes, .. } = get(master, None).await?;
         volumes.retain(|it| names.iter().any(|name| is_volume_name(name, &it.id, &it.agent, &it.hostname)));
         // Otherwise the master says what is wrong with the names.

@@ -144,8 +144,6 @@ pub struct Converted {
     pub disabled: BTreeSet<AppId>,
     /// Those that the project's volume has after the deployment.
     pub directories: ProjectDirectories,
-    /// The keys of the volumes that start empty, although the user may expect data in them.
-    pub empty_volumes: Vec<String>,
     secrets: BTreeMap<String, Vec<u8>>,
 }
 
@@ -241,7 +239,6 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         trees: StoredTrees::new(),
         disabled: inputs.cluster.apps.keys().filter(|app| inputs.is_disabled(app)).cloned().collect(),
         directories: names.directories,
-        empty_volumes: names.empty,
         secrets: BTreeMap::new(),
     };
     for (service, id) in services.iter().filter_map(|service| Some((*service, ids.get(service.key)?))) {

@@ -110,8 +110,8 @@ impl Directory {
         own
     }
 
-    fn describe(&self, Warning { path, message }: &Warning) -> Option<String> {
-        let warning = Warning { path: self.own_path(path)?, message: message.clone() };
+    fn describe(&self, Warning { path, message, .. }: &Warning) -> Option<String> {
+        let warning = Warning::new(self.own_path(path)?, message.clone());
         self.documents.describe_warnings(&[warning], Scope::List(VALUES)).pop()
     }
 
@@ -182,8 +182,7 @@ mod tests {
         assert_eq!(request.definitions, [json!({"id": "/team/shop/extra"})]);
         assert_eq!(request.jobs, [json!({"id": "team.shop.clean", "run": {"like": "/team/shop/my-web"}})]);
         assert_eq!(request.autoscaling, [json!({"autoscale": "/other", "max": 2})]);
-        let place =
-            |path: &str| directory.describe(&Warning { path: path.to_owned(), message: "!".to_owned() });
+        let place = |path: &str| directory.describe(&Warning::new(path.to_owned(), "!".to_owned()));
         assert!(place("/autoscaling(0)/max").unwrap().ends_with("b.yaml:6: !"));
         assert!(place("/definitions(1)").unwrap().ends_with("a.json:1: !"));
         assert_eq!(place("/definitions(0)/apps(0)"), None);

@@ -101,19 +101,17 @@ pub fn confirm(question: &str) -> Result<(), ExitError> {
     ask(question, std::io::stdin().lock())
 }
 
-/// As [`confirm`], for commands that read data from their standard input.
-///
-/// # Errors
-/// If the answer is no.
-pub(crate) fn confirm_despite_pipe(question: &str) -> Result<(), ExitError> {
-    let is_watched = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
-    let terminal = is_watched.then(|| std::fs::File::open("/dev/tty").ok()).flatten();
-    match terminal {
-        Some(terminal) => ask(question, std::io::BufReader::new(terminal)),
-        // A command of `su -c` has the terminal as its input, but no /dev/tty.
-        None if is_watched => confirm(question),
-        None => Ok(()),
+/// `None` if nobody can answer.
+pub(crate) fn ask_on_terminal(question: &str) -> Option<Result<(), ExitError>> {
+    if !std::io::stderr().is_terminal() {
+        return None;
     }
+    if std::io::stdin().is_terminal() {
+        return Some(ask(question, std::io::stdin().lock()));
+    }
+    // The standard input may have the data of the command.
+    let terminal = std::io::stdout().is_terminal().then(|| std::fs::File::open("/dev/tty").ok())??;
+    Some(ask(question, std::io::BufReader::new(terminal)))
 }
 
 fn ask(question: &str, mut input: impl std::io::BufRead) -> Result<(), ExitError> {

@@ -138,7 +138,6 @@ async fn leave_cluster(
     if let Some(agent) = &agent {
         let data = app_data::on_agent(&cluster, &agent.id).await?;
         check_volumes(&data, force)?;
-        app_data::announce_move(&data);
     }
     if let Some(member) = own.first() {
         wait_for_image_copies(&cluster, std::slice::from_ref(&member.id)).await?;

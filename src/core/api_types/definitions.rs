@@ -51,9 +51,9 @@ pub struct DeployResponse {
     pub preview: Option<Preview>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extras: Vec<Extra>,
-    /// Effects about which a client asks on a terminal, and warns elsewhere.
+    /// After a dry run: what the request would have to accept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dangers: Vec<String>,
+    pub hazards: Vec<super::error::HazardInfo>,
     /// Those that the deployment has made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub releases: Vec<super::projects::ReleaseInfo>,
@@ -140,9 +140,16 @@ pub struct Warning {
     /// The place in the request, as in the details of an error.
     pub path: String,
     pub message: String,
+    /// What `/v1` says instead, if only Marathon's API lets the field pass.
+    #[serde(skip)]
+    pub refusal: Option<String>,
 }
 
 impl Warning {
+    pub fn new(path: String, message: String) -> Self {
+        Self { path, message, refusal: None }
+    }
+
     /// For responses that have no place for the path, such as those with headers.
     pub fn messages(warnings: Vec<Self>) -> Vec<String> {
         warnings.into_iter().map(|warning| warning.message).collect()

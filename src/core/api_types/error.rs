@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::definitions::Warning;
+use crate::domain::{AppId, Hazard};
 
 /// The header that has the [`ErrorCode`]. Marathon's and Metronome's bodies have no place for it.
 pub const ERROR_CODE_HEADER: &str = "x-platformd-error";
@@ -31,6 +32,8 @@ pub enum ErrorCode {
     HostInUse,
     /// A running deployment changes the same apps.
     Locked,
+    /// The request would do something that it has not accepted.
+    Hazard,
     TooManyDeployments,
     /// A master or an agent is too old for the request.
     NeedsUpgrade,
@@ -57,6 +60,27 @@ pub struct ErrorBody {
     /// With [`ErrorCode::Locked`].
     pub deployments: Vec<Reference>,
     pub warnings: Vec<Warning>,
+    /// With [`ErrorCode::Hazard`].
+    pub hazards: Vec<HazardInfo>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HazardInfo {
+    /// Text, so that a client can accept the kinds of later releases.
+    pub kind: String,
+    pub app: AppId,
+    pub message: String,
+}
+
+impl HazardInfo {
+    pub fn list(hazards: &[Hazard]) -> Vec<Self> {
+        let info = |it: &Hazard| Self {
+            kind: it.kind.name().to_owned(),
+            app: it.app.clone(),
+            message: it.message.clone(),
+        };
+        hazards.iter().map(info).collect()
+    }
 }
 
 #[derive(Debug, Deserialize)]

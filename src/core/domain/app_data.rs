@@ -1,10 +1,14 @@
 //! Which data an app keeps. Guards, reports and advice ask [`RunSpec::data`]; `ClusterState::data_of` says where it is.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::RunSpec;
+use super::{PodVolumeSource, RunSpec};
+
+/// What an app writes below it on the host is not needed for its next start.
+const LOG_DIRECTORY: &str = "/var/log";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -30,7 +34,55 @@ pub struct AppData<'a> {
     spec: &'a RunSpec,
 }
 
+/// A directory that outlives tasks, and where a task sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct DataMount<'a> {
+    pub path: &'a str,
+    /// A name in the volume of the project or of the instance, or a path of the host.
+    pub directory: &'a str,
+    pub is_written: bool,
+}
+
+impl DataMount<'_> {
+    /// A trailing slash makes no difference.
+    pub fn is_same_place(&self, other: &Self) -> bool {
+        [self.path, self.directory].map(Path::new) == [other.path, other.directory].map(Path::new)
+    }
+}
+
 impl RunSpec {
+    /// Includes all directories of the host, but counts none as written that holds only logs or transient files.
+    pub fn data_mounts(&self) -> Vec<DataMount<'_>> {
+        let is_data = |directory: &str| {
+            let is_in = |parent: &str| Path::new(directory).starts_with(parent);
+            self.persistent_volumes().any(|volume| is_in(&volume.container_path))
+                || self.host_data().any(|it| it == directory) && !is_in(LOG_DIRECTORY)
+        };
+        let volumes = self.container.iter().flat_map(|container| &container.volumes);
+        let of_app = volumes.map(|volume| {
+            let named =
+                volume.project.as_deref().or(volume.persistent.map(|_| volume.container_path.as_str()));
+            let is_written = !volume.read_only && (named.is_some() || is_data(&volume.host_path));
+            DataMount {
+                path: &volume.container_path,
+                directory: named.unwrap_or(&volume.host_path),
+                is_written,
+            }
+        });
+        let of_pod = self.pod.iter().flat_map(|pod| {
+            pod.containers.iter().flat_map(|container| &container.mounts).filter_map(|mount| {
+                let volume = pod.volumes.iter().find(|volume| volume.name == mount.volume)?;
+                let PodVolumeSource::Host(directory) = &volume.source else { return None };
+                Some(DataMount {
+                    path: &mount.path,
+                    directory,
+                    is_written: !mount.read_only && is_data(directory),
+                })
+            })
+        });
+        of_app.chain(of_pod).filter(|mount| !mount.directory.is_empty()).collect()
+    }
+
     /// `None` if instances can be replaced anywhere without a loss.
     pub fn data(&self) -> Option<AppData<'_>> {
         let kind = if self.is_resident() {
@@ -84,27 +136,6 @@ impl<'a> AppData<'a> {
         let can_move = !self.kind.is_volume() && !self.spec.is_on_every_agent();
         let path = self.host_paths().next().filter(|_| can_move)?;
         Some(format!("{path} stays on its host, so an instance on another agent starts without that data"))
-    }
-
-    pub fn restart_warning(self) -> Option<String> {
-        if self.kind == DataKind::InstanceVolumes || self.spec.is_exclusive_writer() {
-            return Some("an instance stops before it starts again with its data".to_owned());
-        }
-        self.move_warning()
-    }
-
-    /// Only for the step to several instances. An app that has them is taken to be made for that.
-    pub fn scaling_warning(self, from: u32, to: u32) -> Option<String> {
-        let directory = self.shared_directory().filter(|_| from <= 1 && to > 1)?;
-        match self.kind {
-            DataKind::ProjectVolume if self.spec.is_exclusive_writer() => Some(format!(
-                "all instances write to the same directory '{directory}', which corrupts a database"
-            )),
-            DataKind::HostPaths if !self.spec.is_on_every_agent() => {
-                Some(format!("instances on one agent share {directory}, and those on others have other data"))
-            }
-            _ => None,
-        }
     }
 
     /// A wipe empties only the volumes of the instance.

@@ -25,6 +25,7 @@ mod file_content;
 pub mod fingerprint;
 pub mod framework;
 pub mod group;
+pub mod hazard;
 pub mod health_check;
 pub mod host_route;
 pub mod id;
@@ -83,7 +84,7 @@ pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authoriz
 pub use address::Address;
 pub use agent::{AgentInfo, AgentStatus, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
-pub use app_data::{AppData, DataKind};
+pub use app_data::{AppData, DataKind, DataMount};
 pub use architecture::Architecture;
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes, separator_warning};
@@ -102,6 +103,7 @@ pub use file_content::FileContent;
 pub use fingerprint::fingerprint;
 pub use framework::{ExecutorLaunch, ExecutorUpdate};
 pub use group::{GroupDefinition, GroupSettings, ROOT_GROUP};
+pub use hazard::{Accepted, Hazard, HazardKind};
 pub use health_check::{CheckCommand, HealthCheck, HealthProtocol};
 pub use host_route::{HOST_ROUTES_MAX, HostError, HostRoute, PortHost};
 pub use id::{

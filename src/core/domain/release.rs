@@ -1,4 +1,4 @@
-//! What belongs to a release besides definitions, and which changes in one are dangerous.
+//! What belongs to a release besides definitions, and what a change of one takes away.
 
 use serde::{Deserialize, Serialize};
 
@@ -86,24 +86,21 @@ impl RunSpec {
         values
     }
 
-    /// A sentence for each effect of the change to `new` that users rarely intend.
-    pub fn dangers_of_change(&self, app: &AppId, new: &Self) -> Vec<String> {
-        let mut dangers: Vec<String> =
-            self.ports().filter_map(|port| self.lost_protection(app, &port, new)).collect();
-        if self.is_writing_service() {
-            for value in self.release_values(app) {
-                if value.is_credential && new.secret_revisions.get(&value.secret) != Some(&value.revision) {
-                    dangers.push(format!(
-                        "{app} has data, and its secret {} changes; a database keeps its old password until you change it there",
-                        value.secret
-                    ));
-                }
-            }
-        }
-        dangers
+    /// A warning for each credential of a service with data that has another value in `new`.
+    pub fn changed_credentials(&self, app: &AppId, new: &Self) -> Vec<String> {
+        let values = if self.is_writing_service() { self.release_values(app) } else { Vec::new() };
+        let is_changed = |it: &&ReleaseValue| new.secret_revisions.get(&it.secret) != Some(&it.revision);
+        let describe = |value: &ReleaseValue| {
+            format!(
+                "{app} has data, and its secret {} changes; a database keeps its old password until you change it there",
+                value.secret
+            )
+        };
+        values.iter().filter(|it| it.is_credential).filter(is_changed).map(describe).collect()
     }
 
-    fn lost_protection(&self, app: &AppId, port: &Port<'_>, new: &Self) -> Option<String> {
+    /// Says what `port` lacks in `new`.
+    pub fn lost_protection(&self, app: &AppId, port: &Port<'_>, new: &Self) -> Option<String> {
         let before = self.protection(port.index)?;
         let same_number = new.ports().find(|other| other.declared() == port.declared());
         let successor = same_number.or_else(|| new.ports().nth(port.index))?;
@@ -117,7 +114,7 @@ impl RunSpec {
             (false, false) => return None,
         };
         let is_open = after.passwords.is_none() && after.allow_from.is_none();
-        let effect = if is_open { ", and is then open to everyone" } else { "" };
-        Some(format!("port {} of {app} loses its {what}{effect}", port.declared()))
+        let effect = if is_open { ", and then be open to everyone" } else { "" };
+        Some(format!("port {} of {app} would lose its {what}{effect}", port.declared()))
     }
 }

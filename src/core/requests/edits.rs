@@ -10,13 +10,13 @@ mod warn;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::groups::Edits;
-use super::{RequestError, authorization, cancelled_upgrades};
+use super::{RequestError, authorization, cancelled_upgrades, stopped_migrations};
 use crate::domain::{Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion};
 use crate::planner::{Edit, TargetApp};
 use crate::state::{AppChange, ClusterState};
 
 /// Sentences for the client, each with the app or project that it is about.
-type Warnings = Vec<(AppId, String)>;
+pub(super) type Warnings = Vec<(AppId, String)>;
 
 /// Instances that a scale-down removes first, by app.
 pub type InstancesToKill = BTreeMap<AppId, Vec<InstanceId>>;
@@ -30,8 +30,6 @@ pub(super) struct Planned {
     /// See [`super::StartedDeployment::app`].
     pub(super) requested: Option<AppVersion>,
     pub(super) warnings: Warnings,
-    /// Those of `warnings` that a user confirms beforehand.
-    pub(super) dangers: Vec<String>,
     /// Apps that the last steps delete. They are not in `changes`.
     pub(super) removed_last: BTreeSet<AppId>,
 }
@@ -60,18 +58,9 @@ pub(super) fn plan(
     let findings = validate::draft(access, state, edits, &draft)?;
     let about_changes = warn::about_changes(access, state, edits, &draft.changes, findings);
     let order::Ordered { plan, changes, removed_last } = order::into_steps(access, state, edits, draft)?;
-    let about_steps = warn::about_steps(access, state, edits, &changes, &plan);
+    let about_steps = stopped_migrations::unrepeated(access, state, &edits.apps, &changes, &plan);
     let renewed = cancelled_upgrades::renew_taken_over(state, &edits.apps, &plan, version, &changes);
-    let dangers = moves.repeated.iter().map(|(_, text)| text.clone()).collect();
-    let warnings = [
-        edits.notes.clone(),
-        resolved.warnings,
-        moves.repeated,
-        moves.omitted,
-        moves.emptied,
-        about_changes,
-        about_steps,
-    ];
+    let warnings = [edits.notes.clone(), resolved.warnings, moves, about_changes, about_steps];
     Ok(Planned {
         plan: order::with_kills(plan, instances_to_kill),
         changes: changes.into_iter().chain(renewed).collect(),
@@ -79,7 +68,6 @@ pub(super) fn plan(
         created: resolved.created,
         requested: resolved.requested,
         warnings: warnings.into_iter().flatten().collect(),
-        dangers,
         removed_last,
     })
 }

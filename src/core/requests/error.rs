@@ -1,6 +1,6 @@
 //! Why a request cannot be planned.
 
-use crate::domain::{AppId, Denial, Violation};
+use crate::domain::{AppId, Denial, Hazard, Violation};
 use crate::state::Refusal;
 
 /// Nothing was recorded.
@@ -24,6 +24,9 @@ pub enum RequestError {
     /// A complete sentence that says which argument is wrong.
     #[error("{0}")]
     Invalid(String),
+    /// Those that the request does not accept.
+    #[error("the request has hazards: {0:?}")]
+    Hazards(Vec<Hazard>),
     /// The app is not at the version that [`crate::planner::Edit::Update`] is based on.
     #[error("app '{0}' was changed by another request")]
     VersionConflict(AppId),

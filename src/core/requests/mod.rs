@@ -9,6 +9,7 @@ mod cancelled_upgrades;
 mod edits;
 mod error;
 mod groups;
+pub mod hazards;
 mod hosts;
 mod passwords;
 mod preview;
@@ -39,7 +40,6 @@ pub use project_edits::ProjectEdit;
 pub use projects::check_directories;
 pub use request::{Change, PasswordCheck, Request, RequestContext, StartedDeployment, plan_request};
 pub use secrets::{SecretUser, describe_secret_users, missing_secrets, secret_users};
-pub use service_ports::port_warnings;
 pub use stored_images::check_stored_images;
 pub use undo::{undo_deployment, undo_except_writers};
 

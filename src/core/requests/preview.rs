@@ -2,11 +2,13 @@
 
 use super::edits::{InstancesToKill, Planned, plan};
 use super::groups::{Edits, GroupEdit};
+use super::hazards::hazards_of;
 use super::project_edits::{self, ProjectEdit};
+use super::request::{check_scaling, scaled_apps};
 use super::{RequestContext, RequestError, passwords, projects};
-use crate::domain::{Access, AppId, DeploymentId, Plan, RunSpec, SpecVersion};
+use crate::domain::{Access, AppId, DeploymentId, Hazard, Plan, RunSpec, SpecVersion};
 use crate::planner::{Definitions, next_version, replaces_instances};
-use crate::state::{AppChange, ClusterState, GroupChanges, StartDeployment};
+use crate::state::{AppChange, ClusterState, Command, GroupChanges, StartDeployment};
 
 /// What a deployment would change.
 pub struct Preview {
@@ -18,8 +20,8 @@ pub struct Preview {
     pub locked_by: Vec<DeploymentId>,
     /// See [`super::StartedDeployment::warnings`].
     pub warnings: Vec<(AppId, String)>,
-    /// Those of `warnings` that a user confirms beforehand.
-    pub dangers: Vec<String>,
+    /// All of them, whatever the request accepts.
+    pub hazards: Vec<Hazard>,
 }
 
 pub struct AppPreview {
@@ -61,8 +63,9 @@ pub fn preview_group(
     state: &ClusterState,
     edit: &GroupEdit,
     context: &RequestContext,
-) -> Result<Plan, RequestError> {
-    Ok(dry_run(access, state, &Edits::of_group(state, edit)?, context)?.plan)
+) -> Result<(Plan, Vec<Hazard>), RequestError> {
+    let (planned, hazards) = dry_run(access, state, &Edits::of_group(state, edit)?, context)?;
+    Ok((planned.plan, hazards))
 }
 
 /// The deployment of `definitions` for a simulation. Checks no access, since a viewer may simulate any change.
@@ -78,20 +81,24 @@ pub fn simulated_deployment(
 ) -> Result<StartDeployment, RequestError> {
     let edits = Edits::of_definitions(state, definitions);
     let planned = plan(&Access::default(), state, &edits, &InstancesToKill::new(), version, service_ports)?;
-    Ok(StartDeployment {
+    Ok(StartDeployment { force, ..forced_start(&edits, &planned, version) })
+}
+
+fn forced_start(edits: &Edits, planned: &Planned, version: SpecVersion) -> StartDeployment {
+    StartDeployment {
         id: DeploymentId::new("what-if"),
         version,
-        plan: planned.plan,
-        changes: planned.changes,
-        groups: edits.groups,
-        assigned_ports: planned.assigned_ports,
-        force,
+        plan: planned.plan.clone(),
+        changes: planned.changes.clone(),
+        groups: edits.groups.clone(),
+        assigned_ports: planned.assigned_ports.clone(),
+        force: true,
         secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,
         origin: None,
-    })
+    }
 }
 
 fn dry_run(
@@ -99,11 +106,14 @@ fn dry_run(
     state: &ClusterState,
     edits: &Edits,
     context: &RequestContext,
-) -> Result<Planned, RequestError> {
+) -> Result<(Planned, Vec<Hazard>), RequestError> {
     let version = next_version(state, context.now);
     let planned = plan(access, state, edits, &InstancesToKill::new(), version, context.service_ports)?;
     passwords::check_new_uses(state, context, &planned.changes)?;
-    Ok(planned)
+    let start = Command::StartDeployment(Box::new(forced_start(edits, &planned, version)));
+    let hazards = hazards_of(state, context.now, vec![start]);
+    check_scaling(&hazards, &scaled_apps(state, edits, &planned.changes))?;
+    Ok((planned, hazards))
 }
 
 fn preview(
@@ -112,7 +122,7 @@ fn preview(
     edits: Edits,
     context: &RequestContext,
 ) -> Result<Preview, RequestError> {
-    let planned = dry_run(access, state, &edits, context)?;
+    let (planned, hazards) = dry_run(access, state, &edits, context)?;
     let affected = planned.plan.affected_apps();
     let locks = state
         .deployments
@@ -131,7 +141,7 @@ fn preview(
         restores: edits.release.and_then(|release| release.about.restores),
         groups: edits.groups,
         warnings: planned.warnings,
-        dangers: planned.dangers,
+        hazards,
         locked_by: locks.map(|row| row.id.clone()).collect(),
     })
 }

@@ -3,24 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization;
-use super::edits::{Draft, version_after};
+use super::edits::{Draft, Warnings, version_after};
 use crate::domain::{Access, AppId, AppVersion, Completion, RunSpec, SpecVersion};
 use crate::planner::{Edit, SpecSource, change_app, migrations_to_retry, replaces_instances};
 use crate::responses::projects::is_stopped;
 use crate::state::{AppChange, ClusterState, replacing_directories};
 
-/// Warnings about the unchanged migrations of services that get other directories or volumes.
-#[derive(Default)]
-pub(super) struct MoveNotes {
-    pub(super) omitted: Vec<(AppId, String)>,
-    /// The user confirms these, since the directory may be a copy that has had the migration.
-    pub(super) repeated: Vec<(AppId, String)>,
-    /// These need no question, since the volume is known to be empty.
-    pub(super) emptied: Vec<(AppId, String)>,
-}
-
 /// Lets the apps that must end run again before the `released` apps of their project that depend on them, and on new
-/// directories of their services. Retries those that have failed.
+/// directories of their services. Retries those that have failed. Warns of the migrations of services that get other data.
 pub(super) fn repeat_steps(
     access: &Access,
     state: &ClusterState,
@@ -28,7 +18,7 @@ pub(super) fn repeat_steps(
     released: &[AppId],
     version: SpecVersion,
     Draft { mut targets, mut changes }: Draft,
-) -> (Draft, MoveNotes) {
+) -> (Draft, Warnings) {
     let released: BTreeSet<&AppId> = released.iter().collect();
     let specs = targets.iter().filter(|(app, _)| released.contains(app));
     let specs = specs
@@ -75,7 +65,7 @@ pub(super) fn repeat_steps(
         targets.push((app.clone(), Some((spec, true))));
     }
     let is_visible = |app: &AppId| authorization::app(access, state, app).is_ok();
-    let mut notes = MoveNotes::default();
+    let mut notes = Warnings::new();
     for (migration, service) in moved.into_iter().filter(|(one, other)| is_visible(one) && is_visible(other))
     {
         let Some((old, new)) = state.current(migration).zip(version_after(state, &changes, migration)) else {
@@ -86,18 +76,18 @@ pub(super) fn repeat_steps(
             let text = format!(
                 "{migration} does not run on the new directory of {service}; 'platformd {command} {migration}' runs it"
             );
-            notes.omitted.push((migration.clone(), text));
+            notes.push((migration.clone(), text));
         } else if restarted.contains(migration) && new.spec == old.spec {
             let text =
                 format!("{migration} runs again, since it has not run on the new directory of {service}");
-            notes.repeated.push((migration.clone(), text));
+            notes.push((migration.clone(), text));
         }
     }
     for (migration, owner) in state.migrations_on_new_volumes(&changes) {
         let is_run = version_after(state, &changes, migration).is_some_and(|it| !is_stopped(&it.spec));
         if is_run && is_visible(migration) {
             let text = format!("{migration} runs again, since the earlier volume of {owner} is gone");
-            notes.emptied.push((migration.clone(), text));
+            notes.push((migration.clone(), text));
         }
     }
     let started = changes.iter().filter_map(|it| it.content.as_deref()).filter(|it| !is_stopped(&it.spec));
@@ -111,7 +101,7 @@ pub(super) fn repeat_steps(
         {
             let text =
                 format!("{app} has yet to run on the volume of {owner}; 'platformd wait {app}' follows it");
-            notes.emptied.push((app.clone(), text));
+            notes.push((app.clone(), text));
         }
     }
     (Draft { targets, changes }, notes)

@@ -1,16 +1,20 @@
 //! Turns one request into the commands that start its deployment.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::edits::{InstancesToKill, plan};
 use super::groups::{Edits, GroupEdit};
+use super::hazards::{check_accepted, hazards};
 use super::project_edits::{self, ProjectEdit};
 use super::{RequestError, authorization, cancelled_upgrades, passwords, projects, releases, stored_images};
 use crate::domain::validate::SPEC_BYTES_MAX;
-use crate::domain::{Access, AppId, AppVersion, DeploymentId, SpecVersion, Timestamp};
-use crate::planner::{Definitions, Edit, next_version};
+use crate::domain::{
+    Accepted, Access, AppId, AppVersion, DeploymentId, Hazard, HazardKind, SpecVersion, Timestamp,
+};
+use crate::planner::{Definitions, Edit, next_version, replaces_instances};
 use crate::state::{
-    ClusterState, Command, DeploymentRow, LogEntry, Origin, Refusal, RequestKey, SecretChange,
+    AppChange, ClusterState, Command, DeploymentRow, LogEntry, Origin, Refusal, RequestKey, SecretChange,
     StartDeployment, apply, codec,
 };
 
@@ -63,6 +67,7 @@ pub struct Request {
     pub instances_to_kill: InstancesToKill,
     /// Cancels running deployments of the same apps.
     pub force: bool,
+    pub accepted: Accepted,
     /// Idempotency key: a repeated request returns the first result.
     pub key: Option<RequestKey>,
     pub origin: Origin,
@@ -70,10 +75,10 @@ pub struct Request {
 }
 
 impl From<Change> for Request {
-    /// The request of an unknown admin, without force.
+    /// The request of an unknown admin, which forces and accepts nothing.
     fn from(change: Change) -> Self {
-        let (instances_to_kill, origin, access) = Default::default();
-        Self { change, instances_to_kill, force: false, key: None, origin, access }
+        let (instances_to_kill, accepted, origin, access) = Default::default();
+        Self { change, instances_to_kill, force: false, accepted, key: None, origin, access }
     }
 }
 
@@ -108,7 +113,7 @@ pub struct StartedDeployment {
 /// its `StartDeployment`.
 ///
 /// # Errors
-/// If the request is invalid, is not allowed, or does not fit the state.
+/// If the request is invalid, is not allowed, does not fit the state, or has a hazard that it does not accept.
 pub fn plan_request(
     state: &mut ClusterState,
     request: &Request,
@@ -156,6 +161,7 @@ pub fn plan_request(
         secrets,
     };
     check_size(&start)?;
+    let scaled = scaled_apps(state, &edits, &start.changes);
     let mut extras = releases::plan(state, request, &edits, &start);
     extras.extend(edits.extras);
     let mut commands = vec![Command::StartDeployment(Box::new(start))];
@@ -165,7 +171,12 @@ pub fn plan_request(
     if let Change::Definitions(definitions) = change {
         commands.extend(projects::record_directories(definitions, deployment));
     }
-    let mut commands = try_apply(state, context.now, commands)?;
+    let mut after = state.clone();
+    let mut commands = try_apply(&mut after, context.now, commands)?;
+    let hazards = hazards(state, &after);
+    check_scaling(&hazards, &scaled)?;
+    check_accepted(hazards, &request.accepted)?;
+    *state = after;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
         let steps = finish_without_instances(state, &row);
         commands.extend(try_apply(state, context.now, steps)?);
@@ -179,6 +190,25 @@ pub fn plan_request(
         commands,
         StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
     ))
+}
+
+/// The apps of which a request sets only the number of instances. Marathon's clients do that with a partial update.
+pub(super) fn scaled_apps(state: &ClusterState, edits: &Edits, changes: &[AppChange]) -> BTreeSet<AppId> {
+    let is_partial = |edit: &Edit| matches!(edit, Edit::Scale(_) | Edit::Update { .. });
+    let mut apps: BTreeSet<AppId> =
+        edits.apps.iter().filter(|(_, edit)| is_partial(edit)).map(|(app, _)| app.clone()).collect();
+    for change in changes.iter().filter(|change| replaces_instances(state, change)) {
+        apps.remove(&change.app);
+    }
+    apps
+}
+
+/// Only a definition can accept a second writer: who scales cannot have meant to say that the service is made for it.
+pub(super) fn check_scaling(hazards: &[Hazard], scaled: &BTreeSet<AppId>) -> Result<(), RequestError> {
+    match hazards.iter().find(|it| it.kind == HazardKind::SecondWriter && scaled.contains(&it.app)) {
+        Some(hazard) => Err(RequestError::Invalid(hazard.message.clone())),
+        None => Ok(()),
+    }
 }
 
 fn check_size(start: &StartDeployment) -> Result<(), RequestError> {

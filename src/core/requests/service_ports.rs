@@ -69,7 +69,7 @@ pub(super) fn assign(
 }
 
 /// Warnings about the service ports that `spec` adds to the cluster.
-pub fn port_warnings(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
+pub(super) fn port_warnings(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
     let is_shared = |port: u16| spec.is_on_project_network() && SharedPort::of(port, false).is_some();
     let is_new = |port: &u16| *port != 0 && !is_shared(*port) && !state.used_service_ports().contains(*port);
     let machines = || state.agents.iter().filter_map(|(id, row)| Some((id, &row.machine.as_ref()?.ports)));

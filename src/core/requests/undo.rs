@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::groups::Edits;
 use super::{Change, RequestError, rollbacks};
-use crate::api_types::app_data::AppDataInfo;
 use crate::domain::{AppId, TaskState};
 use crate::planner::Edit;
 use crate::state::{AppChangeRecord, ClusterState, DeploymentRow};
@@ -71,11 +70,6 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow, kept: &BTreeSet<&Ap
         );
         ((*app).clone(), text)
     };
-    let aborted = row.changes.iter().map(|change| &change.app).filter(|app| state.has_running_migration(app));
-    let notes = kept
-        .iter()
-        .map(note)
-        .chain(aborted.map(|app| (app.clone(), AppDataInfo::describe_abort(app))))
-        .collect();
+    let notes = kept.iter().map(note).collect();
     Edits { apps, groups, notes, include_app_in_errors: true, ..Edits::default() }
 }

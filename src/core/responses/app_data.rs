@@ -1,8 +1,6 @@
 //! Encodes the data of apps.
 
-use std::collections::BTreeMap;
-
-use crate::api_types::app_data::{AppDataInfo, AppDataList, DataWarnings};
+use crate::api_types::app_data::{AppDataInfo, AppDataList};
 use crate::api_types::volumes::VolumeInfo;
 use crate::domain::{AgentId, AppId};
 use crate::state::ClusterState;
@@ -14,20 +12,13 @@ impl AppDataList {
     /// The apps that have data. With `agent`, only those with data there, and only their volumes there.
     pub fn of(state: &ClusterState, app: Option<&AppId>, agent: Option<&AgentId>) -> Self {
         let ids = state.apps.iter().map(|(id, _)| id).filter(|id| app.is_none_or(|app| app == *id));
-        let migrations: BTreeMap<&AppId, &AppId> =
-            state.services_under_migration().into_iter().map(|(migration, app)| (app, migration)).collect();
-        let mut all = ids.filter_map(|id| describe(state, id, agent, migrations.get(id).copied()));
+        let mut all = ids.filter_map(|id| describe(state, id, agent));
         let apps = all.by_ref().take(LISTED_MAX).collect();
         Self { apps, apps_omitted: all.count() }
     }
 }
 
-fn describe(
-    state: &ClusterState,
-    app: &AppId,
-    agent: Option<&AgentId>,
-    running_migration: Option<&AppId>,
-) -> Option<AppDataInfo> {
+fn describe(state: &ClusterState, app: &AppId, agent: Option<&AgentId>) -> Option<AppDataInfo> {
     let spec = &state.current(app)?.spec;
     let data = spec.data()?;
     let mut locations = state.data_of(app);
@@ -42,20 +33,5 @@ fn describe(
         volumes: volumes.map(|volume| VolumeInfo::of(state, &volume)).collect(),
         host_paths: data.host_paths().map(str::to_owned).collect(),
         running: state.app_instances(app).filter(|row| row.is_live()).count(),
-        warnings: DataWarnings {
-            on_move: data.move_warning(),
-            on_restart: data.restart_warning().map(|warning| warning + kept_image_note(state, app)),
-            on_scale_up: data.scaling_warning(spec.instances, u32::MAX),
-        },
-        running_migration: running_migration.cloned(),
     })
-}
-
-fn kept_image_note(state: &ClusterState, app: &AppId) -> &'static str {
-    let is_kept = state.current(app).is_some_and(|current| {
-        current.spec.upgrade.options.keeps_image()
-            && current.spec.images().all(|docker| !docker.force_pull)
-            && state.pinned_images(current).is_some_and(|pinned| !pinned.digests.is_empty())
-    });
-    if is_kept { "; it keeps its image, and 'platformd deploy --pull' follows a moved tag" } else { "" }
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::output::print_line;
 use crate::api::wire::decode::AppError;
 use crate::api::wire::definitions::Decoder;
+use crate::cli::Consent;
 use crate::cli::commands::deploy::{DeployFlags, LoadedProject, is_project};
 use crate::cli::documents::{Documents, Scope};
 use crate::cli::output::print_note;
@@ -49,6 +50,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest wait for the services of a Compose project.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);
 
+const HAZARD_ADVICE: &str = "start 'platformd dev' without the file, and run 'platformd deploy FILE --yes'";
+
 /// Reads a file as `platformd deploy` does.
 pub(super) fn read(path: &Path) -> Result<Given, ExitError> {
     if is_project(&[path.to_owned()]) {
@@ -77,7 +80,8 @@ pub(super) async fn deploy_project(
     http: &str,
     api_ports: BTreeSet<u16>,
 ) -> Result<(), ExitError> {
-    let master = MasterClient::new(format!("http://{http}"), None, None)?;
+    let mut master = MasterClient::new(format!("http://{http}"), None, None)?;
+    master.consent = Consent::Missing(HAZARD_ADVICE);
     // A deployment of an earlier run may still lock the apps.
     let Some(started) = project.start(&master, /* force */ true, api_ports).await? else { return Ok(()) };
     if let Err(error) = started.follow(&master, &FollowFlags { detach: false, timeout: FOLLOW_TIMEOUT }).await
@@ -118,6 +122,10 @@ pub(super) async fn put(
         Ok(Ok(())) => Ok(()),
         Ok(Err(ServiceError::Violations(violations))) => {
             Err(refusal(&definition.documents, &AppError::NotValid(violations)))
+        }
+        Ok(Err(ServiceError::Hazards(hazards))) => {
+            let effects: String = hazards.iter().map(|hazard| format!("{}; ", hazard.message)).collect();
+            Err(ExitError::new(exit_code::FAILED, format!("{effects}to accept that, {HAZARD_ADVICE}")))
         }
         Ok(Err(error)) => Err(ExitError::new(exit_code::FAILED, format!("cannot deploy the app: {error}"))),
         Err(_) => {

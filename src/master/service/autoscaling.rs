@@ -2,6 +2,7 @@
 
 use super::{Caller, ClusterService, Planned, ServiceError, authorization};
 use platformd_core::domain::{AppId, AutoscalePolicy};
+use platformd_core::requests::hazards::second_writer;
 use platformd_core::state::{ClusterState, Command};
 
 /// Every agent gets the list of autoscaled apps, and reports their load often.
@@ -63,6 +64,9 @@ fn needs_change(
     }
     if let Some(conflict) = policy.and_then(|policy| policy.conflict(spec)) {
         return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));
+    }
+    if let Some(hazard) = policy.and_then(|policy| second_writer(state, app, spec, policy.max)) {
+        return Err(ServiceError::Invalid(hazard.message));
     }
     let autoscaled = state.apps.values().filter(|row| row.autoscaling.is_some());
     if stored.is_none() && autoscaled.count() >= AUTOSCALED_APPS_MAX {

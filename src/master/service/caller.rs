@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::ServiceError;
-use platformd_core::domain::{Access, Object, Permission, authorize};
+use platformd_core::domain::{Accepted, Access, Object, Permission, authorize};
 use platformd_core::state::{Command, Origin};
 
 /// Maximum number of objects that the audit log names for one request.
@@ -20,6 +20,7 @@ pub struct Caller {
     /// Empty if the request did not come over the network.
     pub client_ip: String,
     pub access: Access,
+    pub accepted: Accepted,
     /// All clones share them.
     pub notes: Arc<AuditNotes>,
 }

@@ -6,7 +6,7 @@ use super::{
     WriteOptions,
 };
 use platformd_base::env;
-use platformd_core::domain::{AppId, Object, Permission, Plan};
+use platformd_core::domain::{AppId, Hazard, Object, Permission, Plan};
 use platformd_core::requests::{self, Change, authorization};
 use platformd_core::state::ClusterState;
 
@@ -62,11 +62,15 @@ impl ClusterService {
         self.changes.record(options.into_request(Change::Group(edit))).await
     }
 
-    /// The steps of the deployment that [`Self::edit_group`] would start.
+    /// The steps of the deployment that [`Self::edit_group`] would start, and its hazards.
     ///
     /// # Errors
     /// The errors of [`Self::edit_group`], except for locked apps.
-    pub async fn plan_group(&self, caller: &Caller, edit: GroupEdit) -> Result<Plan, ServiceError> {
+    pub async fn plan_group(
+        &self,
+        caller: &Caller,
+        edit: GroupEdit,
+    ) -> Result<(Plan, Vec<Hazard>), ServiceError> {
         caller.note_unchanged();
         authorize_group(caller, edit.group())?;
         let (state, access, context) = (self.store.snapshot(), caller.access.clone(), self.changes.context());

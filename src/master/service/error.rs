@@ -2,7 +2,7 @@
 
 use crate::keyring::KeyringError;
 use platformd_base::store::{ProposeError, ReadError};
-use platformd_core::domain::{AppId, Denial, DeploymentId, Level, Violation};
+use platformd_core::domain::{AppId, Denial, DeploymentId, Hazard, Level, Violation};
 use platformd_core::requests::RequestError;
 use platformd_core::state::Refusal;
 
@@ -27,6 +27,9 @@ pub enum ServiceError {
     /// A complete sentence that says which argument is wrong.
     #[error("{0}")]
     Invalid(String),
+    /// Those that the request does not accept.
+    #[error("the request has hazards: {0:?}")]
+    Hazards(Vec<Hazard>),
     /// The apps have running deployments and `force` is not set.
     #[error("locked by deployments {0:?}")]
     Locked(Vec<DeploymentId>),
@@ -67,6 +70,7 @@ impl From<RequestError> for ServiceError {
             RequestError::Conflict(text) => Self::Conflict(text),
             RequestError::HostInUse(text) => Self::HostInUse(text),
             RequestError::Invalid(text) => Self::Invalid(text),
+            RequestError::Hazards(hazards) => Self::Hazards(hazards),
             RequestError::VersionConflict(app) => Self::VersionConflict(app),
             RequestError::TooManyDeployments(count) => Self::TooManyDeployments(count),
             RequestError::PortsExhausted { from, to } => Self::PortsExhausted { from, to },

@@ -59,7 +59,7 @@ impl ClusterService {
             }
         }
         check_store_limits(&self.store.snapshot().kv, &operations)?;
-        let applied = self.propose(caller, vec![Command::ChangeKeys { operations }]).await?;
+        let applied = self.propose_unguarded(caller, vec![Command::ChangeKeys { operations }]).await?;
         match applied.refusal() {
             Some(Refusal::KvFailed(failures)) => Ok(Err(failures.clone())),
             Some(other) => Err(other.clone().into()),

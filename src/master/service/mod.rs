@@ -43,7 +43,8 @@ use parking_lot::Mutex;
 use crate::keyring::Keyring;
 use platformd_base::env::Clock;
 use platformd_base::store::{SessionRenewals, StateStore};
-use platformd_core::domain::{AgentId, AppId, Strategy};
+use platformd_core::domain::{AgentId, AppId, Strategy, Timestamp};
+use platformd_core::requests::hazards::{check_accepted, hazards_of};
 use platformd_core::requests::{Change, InstancesToKill, Request, authorization};
 use platformd_core::state::{Applied, Command, InstanceRow, RequestKey};
 use platformd_core::what_if::ResilienceReport;
@@ -70,8 +71,7 @@ pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
 pub use platformd_core::planner::{Definitions, Edit};
 pub use platformd_core::requests::authorization::{authorize_output, authorize_task, can_use_session};
 pub use platformd_core::requests::{
-    AppPreview, GroupEdit, Preview, ProjectEdit, SecretUser, StartedDeployment, missing_secrets,
-    port_warnings, secret_users,
+    AppPreview, GroupEdit, Preview, ProjectEdit, SecretUser, StartedDeployment, missing_secrets, secret_users,
 };
 pub use platformd_core::responses::projects::{project_info, release_info};
 pub use platformd_core::responses::{
@@ -108,6 +108,7 @@ impl WriteOptions {
             key: self.request,
             origin: self.caller.origin(self.app_uri),
             access: self.caller.access,
+            accepted: self.caller.accepted,
         }
     }
 }
@@ -174,7 +175,19 @@ impl ClusterService {
         Ok(())
     }
 
+    /// Refuses commands with a hazard that the caller has not accepted.
     async fn propose(&self, caller: &Caller, commands: Vec<Command>) -> Result<Applied, ServiceError> {
+        let now = Timestamp::from_millis(self.clock.now_millis());
+        check_accepted(hazards_of(&self.store.snapshot(), now, commands.clone()), &caller.accepted)?;
+        self.propose_unguarded(caller, commands).await
+    }
+
+    /// For keys, which are written too often to apply each change twice.
+    async fn propose_unguarded(
+        &self,
+        caller: &Caller,
+        commands: Vec<Command>,
+    ) -> Result<Applied, ServiceError> {
         Ok(self.store.propose(caller.attribute(commands), None).await?)
     }
 }

@@ -37,9 +37,7 @@ export function describePlacements(outcome, app) {
 const VOLUMES_NAMED = 10;
 
 /** Which data an app has, according to the masters. */
-const dataOf = async (app) => (await request('GET', `/v1/app-data?app=${app}`)).apps[0] ?? { volumes: [], hostPaths: [], warnings: {} };
-
-const dataNote = (warning) => (warning ? html`<p><b>Data:</b> ${warning}.</p>` : '');
+const dataOf = async (app) => (await request('GET', `/v1/app-data?app=${app}`)).apps[0] ?? { volumes: [], hostPaths: [] };
 
 /** The volumes of an app, after a sentence about them. Empty without any. */
 function describeVolumes({ volumes }, sentence) {
@@ -73,14 +71,9 @@ export const actions = {
       async preview({ instances }) {
         const change = Number(instances) - current;
         if (!change) return `Now ${current}. Nothing would change.`;
-        const data = await dataOf(app);
-        if (change < 0) {
-          const volumes = describeVolumes(data, 'Their data stays for a later scale-up. The app has these volumes:');
-          return html`<p>${plural(-change, 'instance')} would stop after open requests end.</p>${volumes}${dataNote(data.warnings.onMove)}`;
-        }
+        if (change < 0) return `${plural(-change, 'instance')} would stop after open requests end.`;
         // A simulation would show other apps.
-        const starts = scope() ? `${plural(change, 'more instance')} would start.` : describePlacements(await whatIf({ scale: { [app]: Number(instances) } }), app);
-        return html`${starts}${dataNote(Number(instances) > 1 && data.warnings.onScaleUp)}`;
+        return scope() ? `${plural(change, 'more instance')} would start.` : describePlacements(await whatIf({ scale: { [app]: Number(instances) } }), app);
       },
     });
   },
@@ -90,7 +83,6 @@ export const actions = {
       title: `Restart ${app}`, text: 'New instances replace the old ones step by step. An old one stops when its open requests have ended.',
       label: 'Restart', done: `Restarting ${app}`,
       toRequest: () => ({ method: 'POST', path: `/v2/apps${app}/restart`, cli: `platformd restart ${app}` }),
-      preview: async () => dataNote((await dataOf(app)).warnings.onRestart),
     });
   },
 
@@ -103,7 +95,7 @@ export const actions = {
         const data = await dataOf(app), [path] = data.hostPaths;
         const what = data.kind === 'projectVolume' ? 'Once no app of the project mounts it, this volume is' : 'These persistent volumes are';
         const volumes = describeVolumes(data, `${what} deleted after the agent's retention time, 7 days by default. Until then, "platformd volumes restore" brings the data back.`);
-        return path ? html`${volumes}${dataNote(`${path} stays on its host`)}` : volumes;
+        return path ? html`${volumes}<p><b>Data:</b> ${path} stays on its host.</p>` : volumes;
       },
     });
   },
@@ -162,7 +154,6 @@ export const actions = {
     confirmAction({
       title: 'Replace this instance?', text: 'It finishes its open requests and stops. Another one starts in its place.', label: 'Replace', done: 'Replacing the instance',
       toRequest: () => ({ method: 'DELETE', path: `/v2/apps${app}/tasks/${task}` }),
-      preview: async () => dataNote((await dataOf(app)).warnings.onRestart),
     });
   },
 

@@ -10,6 +10,8 @@ export class ApiError extends Error {
     this.status = status;
     /** Whether a running deployment is in the way. */
     this.isLocked = status === 409 && Array.isArray(body.deployments);
+    /** What the request would do that it has not accepted, each with `kind` and `message`. */
+    this.hazards = body.hazards ?? [];
     this.details = (Array.isArray(body.details) ? body.details : []).map(({ path, errors }) => ({ path: plainPath(path), errors: errors.map(inWords) }));
   }
 }

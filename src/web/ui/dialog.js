@@ -68,15 +68,17 @@ let opened = 0;
  * @param {Field[]} [action.fields]
  * @param {(values: Values) => { method: string, path: string, body?: object | string, cli?: string }} action.toRequest
  * @param {(values: Values) => unknown} [action.preview] Markup of what will happen; may be a promise.
+ * @param {{ kind: string, message: string }[]} [action.hazards] Those of a request that was refused before the dialog opened.
  * @param {string} [action.conflict] The error if the response is `false`, as after a conditional change of a key.
  */
-export function confirmAction({ title, text, label, isDangerous = false, done, fields = [], toRequest, preview, conflict }) {
+export function confirmAction({ title, text, label, isDangerous = false, done, fields = [], toRequest, preview, conflict, hazards: known = [] }) {
   const values = Object.fromEntries(fields.map((field) => [field.name, field.value])), key = opened += 1;
-  let outlook = preview && 'Checking what would happen…', problem = '', details = [], asked = 0, isSending = false, isForced = false;
-  // A change of an app that is being deployed needs `force`.
+  let outlook = preview && 'Checking what would happen…', problem = '', details = [], asked = 0, isSending = false, isForced = false, hazards = known;
+  // A change of an app that is being deployed needs `force`, and one with hazards accepts those that the dialog shows.
   const toSend = () => {
-    const { path, ...others } = toRequest(values);
-    return { ...others, path: isForced ? `${path}${path.includes('?') ? '&' : '?'}force=true` : path };
+    const { path, cli, ...others } = toRequest(values), kinds = [...new Set(hazards.map((it) => it.kind))].join(',');
+    const query = [isForced && 'force=true', kinds && `accept=${kinds}`].filter(Boolean).join('&');
+    return { ...others, path: query ? `${path}${path.includes('?') ? '&' : '?'}${query}` : path, cli: cli && `${cli}${isForced ? ' --force' : ''}${kinds && ' --yes'}` };
   };
   const shownFields = () => fields.filter((field) => field.isShown?.(values) ?? true);
 
@@ -89,9 +91,10 @@ export function confirmAction({ title, text, label, isDangerous = false, done, f
       ${fields.length > 0 && html`<div class="inputs">${shownFields().map((field) => fieldView(field, values[field.name], details.find((it) => it.path === field.path)?.errors))}</div>`}
       ${outlook && html`<div class="outlook" key="outlook" aria-live="polite">${outlook}</div>`}
       ${problem && html`<p class="problem" key="problem" role="alert">${problem}</p>`}
-      <details class="commands" key="commands" ${fields.length < 2 && 'open'}><summary>The same from a terminal</summary>${cli && commandLine(isForced ? `${cli} --force` : cli)}${commandLine(toCurl(method, path, body))}</details>
+      ${hazards.length > 0 && html`<div class="problem" key="hazards" role="alert"><p><b>Nothing was changed yet.</b></p><ul>${hazards.map((it) => html`<li>${it.message}.</li>`)}</ul></div>`}
+      <details class="commands" key="commands" ${fields.length < 2 && 'open'}><summary>The same from a terminal</summary>${cli && commandLine(cli)}${commandLine(toCurl(method, path, body))}</details>
       <footer key="buttons"><button type="button" data-do="close">Cancel</button>
-        <button type="submit" class="${isDangerous ? 'danger' : 'primary'}" ${!fields.length && html`autofocus`}>${isForced ? 'Replace the running deployment' : label}</button></footer>
+        <button type="submit" class="${isDangerous || hazards.length ? 'danger' : 'primary'}" ${!fields.length && html`autofocus`}>${hazards.length ? `${label} anyway` : isForced ? 'Replace the running deployment' : label}</button></footer>
     </form>`);
   };
   const look = async () => {
@@ -108,6 +111,7 @@ export function confirmAction({ title, text, label, isDangerous = false, done, f
   dialog.oninput = dialog.onchange = ({ target: { name, value } }) => {
     if (values[name] === value) return;
     values[name] = value;
+    hazards = [];
     details = details.filter((it) => it.path !== fields.find((field) => field.name === name).path);
     show();
     look();
@@ -122,10 +126,12 @@ export function confirmAction({ title, text, label, isDangerous = false, done, f
       dialog.close();
       if (typeof done === 'function') done(values); else showToast(done);
     } catch (error) {
-      isForced = error.isLocked && !isForced;
+      const isHazard = error.hazards?.length > 0;
+      hazards = isHazard || error.isLocked ? [...hazards, ...error.hazards] : [];
+      if (!isHazard) isForced = error.isLocked && !isForced;
       details = error.details ?? [];
       const others = details.filter((it) => !shownFields().some((field) => field.path === it.path));
-      problem = isForced ? 'A deployment of this app is running. You can wait for it, or replace it.' : details.length && !others.length ? '' : describeError({ message: error.message, details: others });
+      problem = isHazard ? '' : isForced ? 'A deployment of this app is running. You can wait for it, or replace it.' : details.length && !others.length ? '' : describeError({ message: error.message, details: others });
       show();
     }
     isSending = false;

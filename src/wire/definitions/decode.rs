@@ -84,7 +84,6 @@ impl Decoder {
         }
     }
 
-    /// Warnings come with errors, too, since an unknown field often causes them.
     pub fn finish(self) -> (Result<Definitions, AppError>, Vec<Warning>) {
         let is_valid = self.violations.is_empty();
         (
@@ -93,12 +92,15 @@ impl Decoder {
         )
     }
 
-    /// Adds warnings about the definition at `path`.
+    /// Adds warnings about the definition at `path`. An unknown field is an error: a volume in the wrong place loses data.
     pub fn warn(&mut self, path: &str, warnings: Vec<Warning>) {
-        for Warning { path: field, message } in
-            warnings.into_iter().take(PROBLEMS_MAX.saturating_sub(self.warnings.len()))
-        {
-            self.warnings.push(Warning { path: format!("{path}{field}"), message });
+        for warning in warnings {
+            let path = format!("{path}{}", warning.path);
+            if let Some(refusal) = warning.refusal {
+                self.refuse(path, refusal);
+            } else if self.warnings.len() < PROBLEMS_MAX {
+                self.warnings.push(Warning { path, ..warning });
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use crate::documents::directory::Directory;
 use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
 use crate::output::print;
-use crate::output::screen::confirm_despite_pipe;
+use crate::output::screen::ask_on_terminal;
 use crate::{ExitError, FollowFlags, exit_code, local_images};
 use platformd_base::env::text;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
@@ -150,13 +150,6 @@ impl LoadedProject {
         let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags, &BTreeMap::new());
         report(&problems)?;
         self.check_omitted(master, &converted, &cluster, force)?;
-        if !converted.empty_volumes.is_empty() && !force && !flags.dry_run {
-            confirm_despite_pipe(&format!(
-                "Start {} without data in {}?",
-                self.group,
-                converted.empty_volumes.join(", ")
-            ))?;
-        }
         if flags.with_registry_auth {
             logins = logins::read(&converted).await?;
         }
@@ -177,10 +170,10 @@ impl LoadedProject {
             local_images::push_tree(master, tree).await?;
         }
         let mut request = self.directory.add_to(self.request(&converted));
-        let confirmed = super::release::prepare(master, &mut request, flags, force).await?;
+        super::release::prepare(&mut request, flags).await;
         let response = submit(master, request, force).await?;
         let response = self.read_response(master, response, &converted).await?;
-        let Some(changes) = accepted_changes(response, flags, &confirmed)? else { return Ok(None) };
+        let Some(changes) = accepted_changes(response, flags)? else { return Ok(None) };
         let after = cluster::apps(master, &self.group).await.unwrap_or_default();
         let changed =
             after.into_iter().filter(|(id, spec)| cluster.apps.get(id) != Some(spec)).map(|(id, _)| id);
@@ -226,7 +219,7 @@ impl LoadedProject {
                 converted.services.iter().any(|service| !cluster.apps.contains_key(&service.id));
             if std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
                 master.announce();
-                confirm_despite_pipe(&format!("{what}. Is it the same project?"))?;
+                ask_on_terminal(&format!("{what}. Is it the same project?")).transpose()?;
             } else if adds_services {
                 let text = format!(
                     "{what}; if it is the same project, pass --name {}, and otherwise another name",

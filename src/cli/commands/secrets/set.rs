@@ -11,10 +11,7 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 
 use super::{parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
-use crate::commands::app_data;
 use crate::output::print;
-use crate::output::screen::confirm_despite_pipe;
-use crate::output::table::join;
 use crate::{ExitError, exit_code};
 use platformd_base::env::text::{self, TextError};
 use platformd_base::transport::random_text;
@@ -44,32 +41,13 @@ pub(super) async fn generate(master: &MasterClient, name: &str) -> Result<(), Ex
     report(&store(master, vec![(name.to_owned(), value)]).await?, &[])
 }
 
-pub(super) async fn set(
-    master: &MasterClient,
-    values: Vec<(String, Vec<u8>)>,
-    is_confirmed: bool,
-) -> Result<(), ExitError> {
+pub(super) async fn set(master: &MasterClient, values: Vec<(String, Vec<u8>)>) -> Result<(), ExitError> {
     let mut before = existing(master).await?;
     before.retain(|secret| values.iter().any(|(name, _)| *name == secret.name));
     for secret in &mut before {
         secret.apps.retain(|app| !secret.protected_apps.contains(app));
     }
-    let users: BTreeSet<&str> = before.iter().flat_map(|secret| &secret.apps).map(String::as_str).collect();
-    let mut with_volumes = app_data::with_volumes(master, users).await;
-    with_volumes.extend(before.iter().flat_map(|secret| &secret.apps_with_volumes).cloned());
-    if !with_volumes.is_empty() && !is_confirmed {
-        confirm_despite_pipe(&format!(
-            "A new value restarts {}. A database keeps its password in its volume, so change it there first. Go on?",
-            join(&with_volumes, ", ")
-        ))?;
-    }
-    let results = store(master, values).await?;
-    let is_changed = |name: &str| {
-        results.iter().any(|it| it.name == name && matches!(it.result, SecretResultKind::Changed))
-    };
-    let restarted = before.iter().filter(|secret| is_changed(&secret.name)).flat_map(|secret| &secret.apps);
-    app_data::announce_restart(&app_data::of_ids(master, restarted.map(String::as_str).collect()).await);
-    report(&results, &before)
+    report(&store(master, values).await?, &before)
 }
 
 /// Setting the same values twice changes nothing, so the request can be repeated.

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use super::backups::poll;
 use super::{body_of, volume_path};
+use crate::Consent;
 use crate::client::http::{MasterClient, send};
 use crate::client::json::Json;
 use crate::output::print;
@@ -26,9 +27,6 @@ pub struct MoveFlags {
     /// End a move that has not switched yet, so that the apps start again where they were
     #[arg(long, conflicts_with_all = ["to", "force"])]
     cancel: bool,
-    /// Do not ask
-    #[arg(short, long)]
-    yes: bool,
     /// Return at once, without waiting for the move
     #[arg(short, long)]
     detach: bool,
@@ -47,7 +45,7 @@ pub(super) async fn run(master: &MasterClient, flags: MoveFlags) -> Result<(), E
     print(&format!(
         "volume {short} of {app} has {size} on {from}; its tasks stop until {to} has all of it\n"
     ))?;
-    if !flags.yes {
+    if master.consent != Consent::Given {
         master.announce();
         confirm("Move it?")?;
     }

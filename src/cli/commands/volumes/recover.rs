@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::backups::{poll, print_caveats};
 use super::body_of;
+use crate::Consent;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send};
 use crate::client::json::Json;
 use crate::output::screen::confirm;
@@ -49,9 +50,6 @@ pub struct RecoverFlags {
     /// End a recovery that has not replaced the volume yet
     #[arg(long, conflicts_with_all = ["backup", "from", "only", "agent", "replace", "dry_run"])]
     cancel: bool,
-    /// Do not ask
-    #[arg(short, long)]
-    yes: bool,
     /// Return at once, without waiting for the recovery
     #[arg(short, long)]
     detach: bool,
@@ -88,7 +86,7 @@ pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<()
         return print("this was a dry run; nothing was changed\n");
     }
     if info.status == RecoveryStatus::Checked {
-        if !flags.yes {
+        if master.consent != Consent::Given {
             check_unasked(&info)?;
             master.announce();
             confirm("Restore it?")?;

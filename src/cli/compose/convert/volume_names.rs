@@ -13,14 +13,12 @@ pub(super) struct VolumeNames<'a> {
     pub(super) by_key: BTreeMap<&'a str, String>,
     /// The directories of the cluster, and those of `by_key`.
     pub(super) directories: ProjectDirectories,
-    /// The volumes that start empty, although the user may expect data in them.
-    pub(super) empty: Vec<String>,
 }
 
 impl<'a> VolumeNames<'a> {
     pub(super) fn new(root: Field<'a>, inputs: &Inputs) -> Self {
         let directories = inputs.cluster.directories.clone();
-        let mut names = Self { by_key: BTreeMap::new(), directories, empty: Vec::new() };
+        let mut names = Self { by_key: BTreeMap::new(), directories };
         let (volumes, mut new) = (root.get("volumes").entries(), Vec::new());
         for &volume in &volumes {
             let name = volume.get("name").text().unwrap_or_default();
@@ -52,7 +50,7 @@ impl<'a> VolumeNames<'a> {
         self.by_key.insert(volume.key, directory);
     }
 
-    fn choose_new(&mut self, volume: Field, name: &str, inputs: &Inputs) -> String {
+    fn choose_new(&self, volume: Field, name: &str, inputs: &Inputs) -> String {
         let key = volume.key;
         let earlier = self.directories.get(key).and_then(Option::as_deref);
         let directory = if earlier.is_some() { derived_directory(name) } else { key.to_owned() };
@@ -66,12 +64,10 @@ impl<'a> VolumeNames<'a> {
             volume.warn(format!(
                 "has a new name, so it starts empty, as under Compose; to keep its data, set 'name: {earlier}'"
             ));
-            self.empty.push(key.to_owned());
         } else if let Some(unused) = unnamed.find(|it| !is_of_path(it) && !is_mounted(it, inputs)) {
             volume.warn(format!(
                 "starts empty, and no service mounts the directory '{unused}'; if that is its data, set 'name: {unused}'"
             ));
-            self.empty.push(key.to_owned());
         }
         directory
     }

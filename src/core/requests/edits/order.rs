@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Draft, InstancesToKill};
+use super::{Draft, InstancesToKill, Warnings};
 use crate::domain::{Access, AppId, Plan, SpecVersion, Violation};
 use crate::planner;
 use crate::requests::groups::Edits;
-use crate::requests::repeated_migrations::{MoveNotes, repeat_steps};
+use crate::requests::repeated_migrations::repeat_steps;
 use crate::requests::{RequestError, cancelled_upgrades, rollbacks, running_migrations};
 use crate::state::{AppChange, ClusterState};
 
@@ -25,7 +25,7 @@ pub(super) fn with_migrations(
     released: &[AppId],
     version: SpecVersion,
     draft: Draft,
-) -> Result<(Draft, MoveNotes), RequestError> {
+) -> Result<(Draft, Warnings), RequestError> {
     let (draft, notes) = repeat_steps(access, state, &edits.apps, released, version, draft);
     rollbacks::check_migrations(access, state, edits, &draft.changes)?;
     Ok((cancelled_upgrades::resume(access, state, &edits.apps, version, draft)?, notes))

@@ -164,8 +164,7 @@ impl Resolver<'_> {
         service_ports::record_origins(&earlier_specs(state, app, source), &[], &mut spec);
         let warning = autoscaling::fit_instances(state, app, edit, &mut spec);
         warnings.extend(warning.map_err(|violation| invalid(app, vec![violation], edits))?);
-        let warning = current.and_then(|it| spec.data()?.scaling_warning(it.spec.instances, spec.instances));
-        warnings.extend(warning.map(|warning| format!("{app}: {warning}")));
+        warnings.extend(current.into_iter().flat_map(|it| it.spec.changed_credentials(app, &spec)));
         Ok((spec, warnings))
     }
 }

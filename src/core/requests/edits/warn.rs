@@ -2,9 +2,9 @@
 
 use super::Warnings;
 use super::validate::Findings;
-use crate::domain::{Access, AppId, Plan, RunSpec, VolumeStatus};
+use crate::domain::{Access, AppId, RunSpec, VolumeStatus};
 use crate::requests::groups::Edits;
-use crate::requests::{rollbacks, running_migrations, stopped_migrations};
+use crate::requests::{rollbacks, stopped_migrations};
 use crate::state::{AppChange, ClusterState};
 
 /// `changes` must still have the removals that a release leaves to its last steps.
@@ -19,23 +19,9 @@ pub(super) fn about_changes(
     if !edits.make_rollback() {
         warnings.extend(stopped_migrations::stopped_dependencies(access, state, changes));
     }
-    let aborted = running_migrations::aborted(state, &edits.apps, changes);
-    warnings.extend(aborted.into_iter().filter(|warning| !edits.notes.contains(warning)));
     warnings.extend(rollbacks::older_migrations(state, edits, changes));
     warnings.extend(rollbacks::older_writers(state, edits, changes));
     warnings.extend(findings.earlier_volumes);
-    warnings
-}
-
-pub(super) fn about_steps(
-    access: &Access,
-    state: &ClusterState,
-    edits: &Edits,
-    changes: &[AppChange],
-    plan: &Plan,
-) -> Warnings {
-    let mut warnings = running_migrations::interrupted_dependencies(access, state, changes, plan);
-    warnings.extend(stopped_migrations::unrepeated(access, state, &edits.apps, changes, plan));
     warnings
 }
 

@@ -165,7 +165,7 @@ export const editTab = {
         await request(change.method, change.path, change.body);
         done();
       } catch (error) {
-        if (error.isLocked) return confirmAction({ title: `Deploy ${id}`, label: 'Deploy', done, toRequest: () => change });
+        if (error.isLocked || error.hazards?.length) return confirmAction({ title: `Deploy ${id}`, label: 'Deploy', done, hazards: error.hazards, toRequest: () => change });
         Object.assign(data, { errors: error.details ?? [], problem: describeError(error) });
         context.refresh();
       }

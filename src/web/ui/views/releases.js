@@ -42,8 +42,8 @@ export function rollBack({ project, to }) {
     fields: [{ name: 'secrets', label: 'Passwords of databases', value: '', options: { '': 'Ask if they differ', current: 'Keep the current ones', old: 'Use the old ones' } }],
     toRequest: ({ secrets }) => ({ method: 'POST', path, body: bodyOf(secrets), cli: `platformd rollback ${project} --to ${to}${secrets && ` --secrets ${secrets}`}` }),
     async preview({ secrets }) {
-      const { preview, warnings, dangers = [] } = await request('POST', path, { ...bodyOf(secrets), dryRun: true });
-      return html`${[...dangers, ...warnings].map((it) => html`<p><b>${it.message ?? it}.</b></p>`)}${preview.changes.map(changeView)}`;
+      const { preview, warnings, hazards = [] } = await request('POST', path, { ...bodyOf(secrets), dryRun: true });
+      return html`${[...hazards, ...warnings].map((it) => html`<p><b>${it.message}.</b></p>`)}${preview.changes.map(changeView)}`;
     },
   });
 }

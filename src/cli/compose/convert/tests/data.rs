@@ -163,8 +163,6 @@ fn expect_directory(shop: &mut Shop, text: &str, directory: &str, warnings: &[(u
     let deployed = shop.deploy(text);
     assert_eq!(deployed.get("db", "/container/volumes/0/project"), directory);
     expect_lines(&deployed.warnings, warnings);
-    let is_empty = deployed.warnings.iter().any(|it| it.contains("starts empty"));
-    assert_eq!(deployed.converted.empty_volumes.len(), usize::from(is_empty));
 }
 
 #[test]
