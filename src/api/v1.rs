@@ -107,7 +107,7 @@ pub(super) async fn agents(State(context): State<Context>, query: Query) -> Resu
 }
 
 /// One agent, or all of them.
-async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Vec<Value> {
+async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Vec<Agent> {
     let ineligible_agents = context.ineligible_agents(&view);
     let (now, strategy) = (context.now().max(view.now), context.strategy);
     let work = move || {
@@ -118,7 +118,7 @@ async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Ve
             let blocked = blocked.map(BlockedRelocation::message).collect();
             let drain = drains.get(id).map(|drain| wire::drain::drain(drain, drain_status(&view, id)));
             let tasks = view.live_instances_on(id).count();
-            json!(agent(row, agent_status(row, &ineligible_agents).as_str(), tasks, drain, blocked))
+            agent(row, agent_status(row, &ineligible_agents).as_str(), tasks, drain, blocked)
         };
         match &only {
             Some(agent) => view.agents.get(agent).map(|row| to_json(row)).into_iter().collect(),
@@ -158,6 +158,7 @@ fn agent(row: &AgentRow, status: &str, tasks: usize, drain: Option<Drain>, block
         version: row.info.version.clone(),
         level: row.info.level,
         runs_processes: !row.info.refuses_processes,
+        warnings: Vec::new(),
         first_registered_at: row.registered_at.to_string(),
         started_at: row.info.incarnation.started.to_string(),
     }

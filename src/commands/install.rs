@@ -78,7 +78,7 @@ pub enum InstallCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct LeaveFlags {
-    /// Also leave if instances cannot move; those with persistent volumes start elsewhere with empty ones
+    /// Also leave if instances cannot move; those with volumes then wait for 'volumes recover' or 'accept-loss'
     #[arg(long)]
     pub force: bool,
     /// Only clean this machine, and tell the cluster nothing; for the last machine, or one that was removed or copied.

@@ -335,6 +335,15 @@ fn reads_log_entry_about_recoveries() {
 }
 
 #[test]
+fn reads_log_entry_about_volumes_that_are_given_up() {
+    let wait = platformd::state::RecoveryChange::AwaitLost(vec![instance(2)]);
+    check(
+        "entry-given-up.bin",
+        vec![Command::DiscardVolumes { volumes: vec![(agent(1), instance(1))] }, wait.into()],
+    );
+}
+
+#[test]
 fn reads_log_entry_about_directories_and_removals() {
     let directories = [("db".to_owned(), Some("pg17".to_owned())), ("local-data".to_owned(), None)].into();
     let (deployment, project) = (DeploymentId::new("d1"), AppId::parse("/shop").unwrap());

@@ -10,12 +10,13 @@ use platformd::domain::{
 use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
 use platformd::planner::volume_backups::backup_context;
 use platformd::scheduler::awaited_volume_notes;
-use platformd::service::{BackupSeries, earlier_recovery, plan_recovery};
+use platformd::service::{BackupSeries, earlier_recovery, plan_recovery, recovery_hazard};
 use platformd::state::{
     BackupSubject, ClusterState, Command, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, codec,
 };
 use platformd::testkit::{AppBuilder, TestCluster, an_app};
 
+use crate::api::test_api::TestApi;
 use crate::volume_jobs::{backed_up, both_kinds, hosts, member, pass_hours, report, resident, running};
 
 fn backup(cluster: &TestCluster, id: &str, volume: &InstanceId) -> Backup {
@@ -201,6 +202,35 @@ fn machine_that_returns_during_the_download_keeps_its_newer_data() {
         assert!(failure(&cluster, &row).contains("is back"));
         assert_eq!(hosts(&cluster), vec!["a1"; apps.len()]);
         assert!(cluster.state.can_purge_copy(&row.agent, &row.volume));
+    }
+}
+
+#[test]
+fn recovery_is_a_hazard_only_for_data_that_is_there() {
+    for apps in both_kinds() {
+        let (mut cluster, volume) = running(&apps);
+        let hazard = recovery_hazard(&cluster.state, &plan(&cluster, &volume));
+        assert_eq!(hazard.map(|it| it.kind.name()), Some("revertsData"));
+        cluster.mark_unreachable("a1");
+        assert_eq!(recovery_hazard(&cluster.state, &plan(&cluster, &volume)), None);
+    }
+}
+
+#[tokio::test]
+async fn app_of_a_removed_agent_starts_with_its_backup() {
+    for apps in both_kinds() {
+        let (mut cluster, volume) = running(&apps);
+        cluster.mark_unreachable("a1");
+        let api = TestApi::with_state(cluster.state.clone());
+        api.delete("/v1/agents/a1?force=true").await.expect_status(200);
+        cluster.state = (*api.state()).clone();
+        drive(&mut cluster);
+        assert_eq!(hosts(&cluster), [""; 0]);
+        let row = start(&mut cluster, &volume);
+        report(&mut cluster, "a2", &[&row.volume]);
+        assert_eq!((drive(&mut cluster), hosts(&cluster)), (None, vec!["a2"; apps.len()]));
+        assert_eq!(cluster.state.current_volumes(&volume.app).remove(0).instance, row.volume);
+        assert!(cluster.state.recoveries.lost.is_empty());
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use platformd::api_types::volume_backups::BackupOverview;
 use platformd::domain::{
-    AgentId, AppId, Backup, BackupOptions, BackupPolicy, BackupStore, ClusterId, CompletedBackup,
+    AgentId, AppId, Backup, BackupOptions, BackupPolicy, BackupStore, BackupTags, ClusterId, CompletedBackup,
     FileContent, InstanceId, KeepRule, Level, SpecChange, StoreOptions, StoredVolume, Timestamp, Volume,
     VolumeAction, VolumeContent, VolumeFailure, VolumeStatus,
 };
@@ -256,7 +256,7 @@ pub(crate) fn pass_hours(cluster: &mut TestCluster, hours: u32, failure: Option<
                     at: Timestamp::default(),
                     volume: InstanceId::new("v"),
                     bytes: 1,
-                    tags: Default::default(),
+                    tags: BackupTags { cluster: cluster.state.backup_identity(), ..BackupTags::default() },
                 };
                 let done = CompletedBackup {
                     backup,
@@ -284,6 +284,42 @@ pub(crate) fn backed_up(apps: &[AppBuilder]) -> (TestCluster, PersistentVolume) 
     );
     assert!((0..26).any(|_| pass_hours(&mut cluster, 1, None) == 1));
     (cluster, volume)
+}
+
+#[test]
+fn deleted_volume_expires_only_while_it_has_a_sound_backup() {
+    type Doubt = fn(&mut TestCluster, &BackupSubject);
+    fn latest<'a>(cluster: &'a mut TestCluster, subject: &BackupSubject) -> &'a mut CompletedBackup {
+        &mut cluster.state.volume_backups.records.get_mut(subject).unwrap().complete.as_mut().unwrap().1
+    }
+    let doubts: [Doubt; 5] = [
+        |cluster, _| change_backups(cluster, BackupChange::Configure(None)),
+        |cluster, _| cluster.state.epoch += 1,
+        |cluster, subject| latest(cluster, subject).backup.tags.is_unpaused = true,
+        |cluster, subject| latest(cluster, subject).report.findings.vanished = 1,
+        |cluster, subject| {
+            cluster.state.volume_backups.records.get_mut(subject).unwrap().failure =
+                Some("down".to_owned().into());
+        },
+    ];
+    for apps in both_kinds() {
+        let (mut cluster, volume) = backed_up(&apps);
+        for app in &apps {
+            cluster.remove(app);
+        }
+        cluster.settle();
+        assert_eq!(pass_hours(&mut cluster, 48, None), 0);
+        let action = |cluster: &TestCluster| cluster.state.volume_action(&volume.agent, &volume.instance);
+        assert_eq!(action(&cluster), VolumeAction::Release);
+        for (at, doubt) in doubts.iter().enumerate() {
+            let mut cluster = cluster.clone();
+            doubt(&mut cluster, &BackupSubject::Volume(volume.instance.clone()));
+            assert_eq!(action(&cluster), VolumeAction::Keep, "{at}");
+        }
+        report(&mut cluster, "a1", &[]);
+        pass_hours(&mut cluster, 1, None);
+        assert_eq!(cluster.state.volume_backups.of_volume(&volume.instance), None);
+    }
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn used_disk(cluster: &TestCluster) -> f64 {
 }
 
 #[test]
-fn releases_volume_only_in_a_history_that_deleted_its_app() {
+fn volume_counts_as_deleted_only_in_a_history_that_deleted_its_app() {
     let mut cluster = new_cluster();
     let mut before_creation = cluster.clone();
     let id = run_db(&mut cluster);
@@ -72,7 +72,7 @@ fn releases_volume_only_in_a_history_that_deleted_its_app() {
     }
     assert_eq!(decision(&before_creation, &id), (VolumeStatus::Unclaimed, VolumeAction::Keep));
     assert_eq!(decision(&before_deletion, &id), (VolumeStatus::InUse, VolumeAction::Keep));
-    assert_eq!(decision(&cluster, &id), (VolumeStatus::Deleted, VolumeAction::Release));
+    assert_eq!(decision(&cluster, &id), (VolumeStatus::Deleted, VolumeAction::Keep));
     assert_eq!([&before_creation, &before_deletion, &cluster].map(used_disk), [10.0, 100.0, 10.0]);
     report(&mut cluster, &[]);
     assert_eq!((used_disk(&cluster), cluster.state.persistent_volumes(None)), (0.0, Vec::new()));
@@ -106,7 +106,11 @@ fn attached_volume_takes_the_place_of_another_one() {
     cluster.settle();
     assert_eq!(cluster.counted_instances("/db"), std::slice::from_ref(&restored));
     assert_eq!(decision(&cluster, &restored).0, VolumeStatus::InUse);
+    cluster.record(vec![Command::DiscardVolumes {
+        volumes: vec![(a1(), empty.clone()), (a1(), restored.clone())],
+    }]);
     assert_eq!(decision(&cluster, &empty), (VolumeStatus::Deleted, VolumeAction::Release));
+    assert_eq!(decision(&cluster, &restored), (VolumeStatus::InUse, VolumeAction::Keep));
 }
 
 #[test]

@@ -127,7 +127,8 @@ succeeds volumes backup
 expect "only the complete snapshots are left" 2 eval 'plain_restic app-counter snapshots --no-lock --json | jq length'
 dumped=$(backup_ids counter | tail -n 1) replaced=$(volume counter .id)
 refuses "has no backup '00000000'" volumes restore --backup 00000000 --app counter --replace "$replaced"
-succeeds volumes restore --backup "$dumped" --app counter --agent h2 --replace "$replaced"
+refuses "made without a pause" volumes restore --backup "$dumped" --app counter --replace "$replaced"
+succeeds volumes restore --backup "$dumped" --allow-unpaused --app counter --agent h2 --replace "$replaced"
 grep -q "made without a pause" "$dir/out" || fail "restore does not mark the backup"
 expect "the backup is restored on another agent" h2 volume counter .hostname
 expect "with its files" dumped cat "$(data)/dump"
@@ -137,7 +138,7 @@ echo wrong >"$(data)/dump"
 echo today >"$(data)/../uploads/photo"
 refuses "has no backup. Choose one of another volume with --backup, such as $dumped" volumes recover counter
 refuses "made without a pause" volumes recover counter --backup latest --yes
-refuses "is available; pass --yes" volumes recover counter --backup latest --allow-unpaused
+refuses "is available, and would be set back" volumes recover counter --backup latest --allow-unpaused
 succeeds volumes recover counter --backup latest --only data --yes --allow-unpaused
 expect "--only keeps the other directory" $'dumped\ntoday' cat "$(data)"/{dump,../uploads/photo}
 vanished=$(dirname "$(data)")

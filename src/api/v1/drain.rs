@@ -13,6 +13,7 @@ use crate::extract::{JsonBytes, Query};
 use crate::wire::drain::DrainRequest;
 use crate::wire::join::UnregisteredAgent;
 use platformd_base::store::View;
+use platformd_core::api_types::agents::Agent;
 use platformd_core::domain::AgentId;
 use platformd_master::service::{ServiceError, find_agent, find_unregistered_agent};
 
@@ -74,9 +75,10 @@ pub(crate) async fn remove(
     }
     let agent = found?;
     let ineligible_agents = context.ineligible_agents(&view);
-    let response = show_agent(&context, view, agent).await?;
-    context.service.remove_agent(&caller, &name, query.flag("force", false), &ineligible_agents).await?;
-    Ok(response)
+    let last = agents_json(&context, view, Some(agent)).await.pop();
+    let force = query.flag("force", false);
+    let warnings = context.service.remove_agent(&caller, &name, force, &ineligible_agents).await?;
+    Ok(Json(last.map(|agent| Agent { warnings, ..agent })).into_response())
 }
 
 async fn show_agent(context: &Context, view: View, agent: AgentId) -> Result<Response, ApiError> {

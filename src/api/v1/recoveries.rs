@@ -10,14 +10,26 @@ use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
+use platformd_core::api_types::error::HazardInfo;
 use platformd_core::api_types::recoveries::{AcceptedLoss, LATEST_BACKUP, RecoveryInfo, RecoveryRequest};
 use platformd_core::api_types::volume_backups::BackupInfo;
-use platformd_core::domain::{AppId, InstanceId};
+use platformd_core::domain::{AppId, Backup, InstanceId};
 use platformd_core::state::{ClusterState, Recovery, RecoveryChange, RecoveryPhase};
-use platformd_master::service::{earlier_recovery, find_owner, plan_recovery};
+use platformd_master::service::{ServiceError, earlier_recovery, find_owner, plan_recovery, recovery_hazard};
 
 fn conflict(message: String) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, message)
+}
+
+pub(super) fn check_paused(backup: &Backup, allow_unpaused: bool) -> Result<(), ApiError> {
+    if !backup.tags.is_unpaused || allow_unpaused {
+        return Ok(());
+    }
+    Err(conflict(format!(
+        "Backup {} was made without a pause, so a database may start from its files and have wrong data. Pass \
+         --allow-unpaused, and load its dump as /ui/docs/volume-backups#load-a-dump describes",
+        backup.short_id()
+    )))
 }
 
 fn describe(
@@ -70,21 +82,20 @@ pub(super) async fn start(
     if let Some(obstacle) = state.recovery_obstacle(&row) {
         return Err(conflict(format!("Cannot recover {owner}: {obstacle}")));
     }
-    if let Some(backup) = row.backup.as_ref().filter(|it| it.tags.is_unpaused && !request.allow_unpaused) {
-        return Err(conflict(format!(
-            "Backup {} was made without a pause, so a database may start from its files and have wrong data. Pass \
-             --allow-unpaused, and load its dump as /ui/docs/volume-backups#load-a-dump describes",
-            backup.short_id()
-        )));
-    }
+    row.backup.iter().try_for_each(|backup| check_paused(backup, request.allow_unpaused))?;
+    let hazard = recovery_hazard(&state, &row);
     if query.flag("dryRun", false) {
+        let hazards = HazardInfo::list(hazard.as_slice());
         let backup = row.backup.as_ref().map(|it| BackupInfo::listed(&state, it));
-        return Ok(Json(RecoveryInfo { backup, ..RecoveryInfo::of(&state, &row, context.now()) }));
+        return Ok(Json(RecoveryInfo { backup, hazards, ..RecoveryInfo::of(&state, &row, context.now()) }));
     }
     if request.is_replaced_absent.is_some_and(|expected| expected != row.was_absent) {
         return Err(conflict(format!(
             "The volume of {owner} has come back or gone away meanwhile; see 'platformd status'"
         )));
+    }
+    if let Some(hazard) = hazard.filter(|it| !caller.accepted.contains(&it.kind)) {
+        return Err(ServiceError::Hazards(vec![hazard]).into());
     }
     let volume = row.volume.clone();
     context.service.change_recovery(&caller, RecoveryChange::Start(Box::new(row))).await?;

@@ -492,7 +492,7 @@ pub(crate) fn all() -> Vec<Route> {
             "DELETE /v1/lost-volumes",
             Admin,
             recoveries::accept_loss,
-            "Accept that an app has started empty",
+            "Let an app go on without its lost volumes",
         )
         .parameter("name", STRING, "The app or project, or one of its lost volumes")
         .ok("AcceptedLoss"),
@@ -522,9 +522,15 @@ pub(crate) fn all() -> Vec<Route> {
             .ok("VolumeList")
             .served_by(AnyMaster)
             .uploads(),
-        route("POST /v1/volumes/purge", Admin, volumes::purge, "Delete volumes at once")
-            .body("PurgeRequest")
-            .ok("VolumeList"),
+        route(
+            "POST /v1/volumes/purge",
+            Deploy,
+            volumes::purge,
+            "Delete volumes; for a deployer, let them expire",
+        )
+        .scoped(Handler)
+        .body("PurgeRequest")
+        .ok("VolumeList"),
         route("GET /v1/volumes/{volume}/archive", Admin, volumes::export, "Export a volume as a tar archive")
             .ok(TAR)
             .served_by(AnyMaster),

@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use futures_util::{StreamExt as _, stream};
 
+use super::recoveries::check_paused;
 use super::volumes::{bad_request, decode, parse_app, restore_mode};
 use crate::access::Admitted;
 use crate::context::Context;
@@ -272,7 +273,7 @@ pub(super) async fn start_restore(
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<BackupRestore>, ApiError> {
     let request: BackupRestoreRequest = decode(&bytes)?;
-    let mut backup = request.backup;
+    let backup = request.backup;
     let is_id = BACKUP_ID_CHARS.contains(&backup.len()) && backup.bytes().all(|it| it.is_ascii_hexdigit());
     if !is_id && backup != LATEST_BACKUP {
         return Err(bad_request("Invalid backup; expected an id from 'platformd volumes backups'"));
@@ -287,19 +288,22 @@ pub(super) async fn start_restore(
     let agent = restore_agent(&state, request.agent.as_deref(), &app, &mode)?;
     check_restore(&state, &agent, &app, &mode)?;
     let volume = InstanceId::new_id(&app, random_uuid());
-    let listed = list_on(&context, &state, &agent, from.clone()).await;
-    let chosen = if is_id {
-        // The job reports an unknown id, or a store that is down.
-        listed.unwrap_or_default().into_iter().find(|it| it.id.starts_with(&backup))
-    } else {
-        let latest =
-            BackupSeries::find(&state, from.as_str())?.choose(&state, &listed?, Some(LATEST_BACKUP))?;
-        backup.clone_from(&latest.id);
-        Some(latest)
+    let listed = list_on(&context, &state, &agent, from.clone()).await?;
+    let series = match is_id {
+        true => BackupSeries { owner: from.clone(), volume: None },
+        false => BackupSeries::find(&state, from.as_str())?,
     };
-    let job = VolumeJob::Restore { store, app: from, backup, volume: volume.clone(), only: Vec::new() };
+    let chosen = series.choose(&state, &listed, Some(&backup))?;
+    check_paused(&chosen, request.allow_unpaused)?;
+    let job = VolumeJob::Restore {
+        store,
+        app: from,
+        backup: chosen.id.clone(),
+        volume: volume.clone(),
+        only: Vec::new(),
+    };
     let job = context.agents().start_job(&agent, volume.as_str(), &job).await?;
-    let backup = chosen.map(|it| BackupInfo::listed(&state, &it));
+    let backup = Some(BackupInfo::listed(&state, &chosen));
     Ok(Json(BackupRestore { backup, ..describe_restore(&context, agent, volume, job) }))
 }
 

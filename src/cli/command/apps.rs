@@ -259,7 +259,7 @@ pub enum AppCommand {
         /// Paths of apps, projects or other groups
         #[arg(required = true, value_name = "APP")]
         apps: Vec<String>,
-        /// Delete their persistent volumes at once, instead of after the agents' --volume-retention
+        /// Also delete their volumes: at once, or for a deployer after the agents' --volume-retention
         #[arg(long)]
         purge: bool,
         #[command(flatten)]

@@ -34,8 +34,8 @@ pub enum AgentsCommand {
         /// Ids or host names of the agents
         #[arg(required = true, value_name = "AGENT")]
         agents: Vec<String>,
-        /// Remove agents even if they had tasks or persistent volumes; apps restart elsewhere with empty volumes, so run
-        /// 'platformd volumes recover' first
+        /// Remove agents even if they had tasks or persistent volumes; apps with volumes then wait for
+        /// 'platformd volumes recover' or 'accept-loss'
         #[arg(long)]
         force: bool,
     },

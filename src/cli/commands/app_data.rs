@@ -1,6 +1,6 @@
 //! What a deletion says about the data that it affects. The masters decide which data an app has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::volumes::{name_volumes, purge};
 use crate::ExitError;
@@ -8,8 +8,8 @@ use crate::client::http::{self, MasterClient, get_optional};
 use crate::client::marathon::App;
 use crate::output::print_note;
 use platformd_core::api_types::app_data::{AppDataInfo, AppDataList};
-use platformd_core::api_types::volumes::VolumeInfo;
-use platformd_core::domain::{AppId, DataKind};
+use platformd_core::api_types::volumes::{VolumeInfo, VolumeList};
+use platformd_core::domain::{AppId, DataKind, Retention, VolumeStatus};
 
 /// Maximum number of apps that get a warning.
 const WARNED_MAX: usize = 10;
@@ -40,41 +40,46 @@ pub async fn on_agent(master: &MasterClient, agent: &str) -> Result<Vec<AppDataI
     Ok(list.map(|list| list.apps).unwrap_or_default())
 }
 
-fn warn(data: &[AppDataInfo], warning: impl Fn(&AppDataInfo) -> Option<String>) {
-    let lines = data.iter().filter_map(|it| Some(format!("{}: {}", it.app, warning(it)?)));
-    lines.take(WARNED_MAX).for_each(|line| print_note(&line));
-}
-
-/// Names the data that a deletion affects, except the volumes of `deleted_projects`. Returns whether there may be a
-/// volume, and those to purge afterwards.
+/// Names the data that outlives a deletion, or that `is_purge` gives up. Returns whether there is a volume, and those to
+/// purge afterwards.
 pub(super) async fn announce_deletion(
     master: &MasterClient,
-    data: Vec<AppDataInfo>,
+    data: &[AppDataInfo],
     deleted_projects: &BTreeSet<AppId>,
     is_purge: bool,
 ) -> Result<(bool, Vec<VolumeInfo>), ExitError> {
-    let has_volume = data.iter().any(|it| !it.volumes.is_empty());
-    warn(&data, |it| Some(format!("the data in {} stays on its host", it.host_paths.first()?)));
-    let (shared, own): (Vec<_>, Vec<_>) = data.into_iter().partition(|it| it.kind == DataKind::ProjectVolume);
-    warn(&shared, |it| {
-        let volume = it.volumes.first().filter(|volume| !deleted_projects.contains(&volume.app))?.describe();
-        Some(format!(
-            "the data stays in volume {volume}; once no app mounts that, it is deleted after the agent's --volume-retention"
-        ))
+    let on_hosts = data.iter().filter_map(|it| {
+        Some(format!("{}: the data in {} stays on its host", it.app, it.host_paths.first()?))
     });
-    let volumes: Vec<VolumeInfo> = own.into_iter().flat_map(|it| it.volumes).collect();
-    if volumes.is_empty() {
-        return Ok((has_volume, volumes));
+    on_hosts.take(WARNED_MAX).for_each(|line| print_note(&line));
+    let mut volumes = Vec::new();
+    let apps = data.iter().filter(|it| it.kind == DataKind::InstanceVolumes).map(|it| &it.app);
+    for owner in apps.chain(deleted_projects) {
+        volumes.extend(http::get::<VolumeList>(master, &format!("/v1/volumes?app={owner}")).await?.volumes);
     }
-    let names = name_volumes(&volumes);
-    if is_purge {
-        // Fails before anything is deleted if the cluster cannot purge.
+    volumes.retain(|it| it.status != VolumeStatus::Purging);
+    let (earlier, mut kept): (Vec<_>, Vec<_>) = volumes
+        .into_iter()
+        .partition(|it| it.status == VolumeStatus::Unclaimed || it.retention == Some(Retention::Discarded));
+    let purged = if is_purge { std::mem::take(&mut kept) } else { Vec::new() };
+    if !purged.is_empty() {
+        // Fails before anything is deleted if the caller or the cluster cannot purge.
         purge(master, Vec::new()).await?;
-        print_note(&format!("this deletes the data of {names} for good"));
-        return Ok((true, volumes));
+        print_note(&format!("this gives up the data of {}", name_volumes(&purged)));
+        if !earlier.is_empty() {
+            print_note(&format!(
+                "earlier data stays in {}; 'platformd volumes purge' deletes it",
+                name_volumes(&earlier)
+            ));
+        }
     }
-    print_note(&format!(
-        "this deletes {names} after the agent's --volume-retention; until then, 'platformd volumes restore' undoes it"
-    ));
-    Ok((true, Vec::new()))
+    // The volume of a project belongs to none of its apps.
+    let shared = data.iter().filter(|it| it.kind == DataKind::ProjectVolume).flat_map(|it| &it.volumes);
+    let shared: BTreeMap<_, _> =
+        shared.filter(|it| !deleted_projects.contains(&it.app)).map(|it| (&it.id, it)).collect();
+    kept.extend(shared.into_values().cloned());
+    if !kept.is_empty() {
+        print_note(&format!("the data stays in {}, and deploying again takes it back", name_volumes(&kept)));
+    }
+    Ok((!kept.is_empty() || !purged.is_empty(), purged))
 }

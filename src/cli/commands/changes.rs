@@ -157,9 +157,7 @@ pub(crate) async fn delete(
     let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
     let all_apps = targets.all_apps();
     let data = app_data::of_apps(master, &all_apps).await?;
-    let (has_data, mut to_purge) = app_data::announce_deletion(master, data, &projects, is_purge).await?;
-    to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
-    volumes::announce_unpurged(master, &to_purge).await?;
+    let (has_data, to_purge) = app_data::announce_deletion(master, &data, &projects, is_purge).await?;
     group::announce_secrets(master, &projects).await?;
     master.announce();
     targets.question("Delete", names, has_data).map_or(Ok(()), |question| master.confirm(&question))?;

@@ -191,9 +191,10 @@ impl Plan {
 
     fn add(&mut self, id: AppId, spec: &RunSpec, ours: Option<&RunSpec>) {
         // The data usually follows between two imports, while the app has no instances.
-        if ours.is_none_or(|ours| ours.instances == 0) && spec.instances > 0 {
-            self.notes.extend(data_note(spec).map(|note| (id.to_string(), note)));
-        }
+        let is_first_start = ours.is_none_or(|ours| ours.instances == 0) && spec.instances > 0;
+        self.notes.extend(data_note(&id, spec).filter(|_| is_first_start).map(|note| (id.to_string(), note)));
+        let stays_stopped = is_first_start && spec.data().is_some_and(|data| data.kind.is_volume());
+        let spec = &RunSpec { instances: if stays_stopped { 0 } else { spec.instances }, ..spec.clone() };
         let is_pod = spec.pod.is_some();
         let definition = |spec: &RunSpec| {
             if is_pod { pod::definition_json(id.as_str(), spec) } else { definition_json(&id, spec) }
@@ -276,11 +277,14 @@ impl Plan {
 }
 
 /// What an app lacks at its first start in this cluster.
-fn data_note(spec: &RunSpec) -> Option<String> {
+fn data_note(id: &AppId, spec: &RunSpec) -> Option<String> {
     let data = spec.data()?;
     if data.kind.is_volume() {
-        let advice = "import it with 0 instances, and bring the data with 'platformd volumes import'";
-        return Some(format!("its volumes are not copied, so it starts empty unless you {advice}"));
+        let (owner, count) = (if spec.is_resident() { id.as_str() } else { id.parent() }, spec.instances);
+        return Some(format!(
+            "its volumes are not copied, so it stays stopped; bring the data with 'platformd volumes import FILE --app \
+             {owner}', and then run 'platformd scale {id} {count}'"
+        ));
     }
     Some(format!("the data in {} is not copied; put it on the agents first", data.host_paths().next()?))
 }

@@ -23,7 +23,7 @@ use crate::{ChangeAddress, Consent, ExitError, FollowFlags, MasterAddress, Outpu
 use platformd_core::api_types::error::ErrorBody;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, VolumeInfo, VolumeList};
-use platformd_core::domain::{AppId, Timestamp, VolumeStatus, format_size};
+use platformd_core::domain::{AppId, Retention, Timestamp, VolumeStatus, format_size};
 
 /// Maximum number of volumes that a question names.
 const NAMED_MAX: usize = 10;
@@ -82,7 +82,7 @@ pub enum VolumesCommand {
         #[command(flatten)]
         flags: recover::RecoverFlags,
     },
-    /// Accept that a project or an app has started empty, so that 'status' no longer lists it
+    /// Let a project or an app go on without the data of its lost volumes
     AcceptLoss {
         #[command(flatten)]
         master: MasterAddress,
@@ -105,7 +105,7 @@ pub enum VolumesCommand {
         #[command(flatten)]
         flags: RestoreFlags,
     },
-    /// Delete the data of volumes at once and for good
+    /// Delete the data of volumes at once and for good; for a deployer, let deleted volumes expire
     Purge {
         #[command(flatten)]
         master: ChangeAddress,
@@ -208,7 +208,8 @@ const COLUMNS: &[Column<VolumeInfo>] = &[
     }),
     column("EXPIRES", Width::Full, |volume, now| {
         let at = volume.expires_at.as_deref().and_then(Timestamp::parse);
-        at.map(|at| format!("in {}", rounded_to_nearest(at.since(now)))).unwrap_or_default()
+        let never = (volume.retention == Some(Retention::Unlimited)).then(|| "never".to_owned());
+        at.map(|at| format!("in {}", rounded_to_nearest(at.since(now)))).or(never).unwrap_or_default()
     }),
     column("BACKUP", Width::UnlessEmpty, |volume, now| backups::summary(volume.backup.as_ref(), now)),
     column("MOVING TO", Width::UnlessEmpty, |volume, _| volume.moving_to.clone().unwrap_or_default()),
@@ -295,7 +296,10 @@ pub(super) async fn purge(master: &MasterClient, volumes: Vec<String>) -> Result
     let request = Json::of(&PurgeRequest { volumes });
     let response = send_change(master, Method::POST, "/v1/volumes/purge", Some(request)).await?;
     let purged: VolumeList = body_of(master, response)?;
-    purged.volumes.iter().try_for_each(|volume| print(&format!("purging volume {}\n", volume.describe())))
+    purged.volumes.iter().try_for_each(|volume| match volume.status {
+        VolumeStatus::Purging => print(&format!("purging volume {}\n", volume.describe())),
+        _ => print(&format!("volume {} expires after the agent's --volume-retention\n", volume.describe())),
+    })
 }
 
 pub(super) fn name_volumes(volumes: &[VolumeInfo]) -> String {
@@ -318,51 +322,6 @@ pub(crate) fn announce_abandoned(mut volumes: Vec<VolumeInfo>, agent: &str) {
             "the cluster no longer lists {names}; the data stays in volumes/ of that agent's --data-dir"
         ));
     }
-}
-
-/// Names the volumes of projects that are about to be deleted. Returns those to purge afterwards.
-pub(crate) async fn announce_project_deletion(
-    master: &MasterClient,
-    projects: impl IntoIterator<Item = &AppId>,
-    is_purge: bool,
-) -> Result<Vec<VolumeInfo>, ExitError> {
-    let mut volumes = Vec::new();
-    for project in projects {
-        volumes.extend(http::get::<VolumeList>(master, &format!("/v1/volumes?app={project}")).await?.volumes);
-    }
-    volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
-    if volumes.is_empty() {
-        return Ok(volumes);
-    }
-    let names = name_volumes(&volumes);
-    if !is_purge {
-        print_note(&format!(
-            "the data stays in {names} for the agent's --volume-retention, 7 days by default; until then, deploying the \
-             project again takes it back"
-        ));
-        return Ok(Vec::new());
-    }
-    // Fails before anything is deleted if the caller or the cluster cannot purge.
-    purge(master, Vec::new()).await?;
-    print_note(&format!("this deletes the data of {names} for good"));
-    Ok(volumes)
-}
-
-/// Names the other volumes of the same apps, such as those that a recovery or a move has replaced.
-pub(crate) async fn announce_unpurged(master: &MasterClient, purged: &[VolumeInfo]) -> Result<(), ExitError> {
-    if purged.is_empty() {
-        return Ok(());
-    }
-    let VolumeList { mut volumes, .. } = http::get(master, "/v1/volumes").await?;
-    volumes
-        .retain(|volume| volume.status.is_restorable() && purged.iter().any(|other| other.app == volume.app));
-    if !volumes.is_empty() {
-        print_note(&format!(
-            "earlier data stays in {}; 'platformd volumes purge' deletes it",
-            name_volumes(&volumes)
-        ));
-    }
-    Ok(())
 }
 
 pub(crate) async fn purge_all(master: &MasterClient, volumes: &[VolumeInfo]) -> Result<(), ExitError> {

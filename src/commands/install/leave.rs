@@ -135,9 +135,8 @@ async fn leave_cluster(
     if !own.is_empty() {
         check_quorum(&others)?;
     }
-    if let Some(agent) = &agent {
-        let data = app_data::on_agent(&cluster, &agent.id).await?;
-        check_volumes(&data, force)?;
+    if let Some(agent) = agent.as_ref().filter(|_| !force) {
+        check_volumes(&app_data::on_agent(&cluster, &agent.id).await?)?;
     }
     if let Some(member) = own.first() {
         wait_for_image_copies(&cluster, std::slice::from_ref(&member.id)).await?;
@@ -152,7 +151,7 @@ async fn leave_cluster(
         if !force {
             // A volume may have come before the drain began. The removal below is forced, since the leader may not
             // have noticed by then that the agent has stopped.
-            check_volumes(&app_data::on_agent(&cluster, &agent.id).await?, force)?;
+            check_volumes(&app_data::on_agent(&cluster, &agent.id).await?)?;
         }
         Service::Agent.stop(layout).await?;
     }
@@ -162,7 +161,8 @@ async fn leave_cluster(
             send_change(&cluster, Method::DELETE, &format!("/v1/agents/{}?force=true", key.agent), None)
                 .await?;
         if response.status != hyper::StatusCode::NOT_FOUND {
-            response.check(&cluster)?;
+            let removed: Agent = response.into_result(&cluster)?;
+            removed.warnings.iter().for_each(|warning| print_note(warning));
         }
     }
     if let Some(member) = own.first() {
@@ -187,8 +187,7 @@ fn check_quorum(others: &[Member]) -> Result<(), ExitError> {
     }
 }
 
-/// With `force`, only names them.
-fn check_volumes(data: &[AppDataInfo], force: bool) -> Result<(), ExitError> {
+fn check_volumes(data: &[AppDataInfo]) -> Result<(), ExitError> {
     let volumes: BTreeMap<_, _> = data.iter().flat_map(|it| &it.volumes).map(|it| (&it.id, it)).collect();
     let Some(first) = volumes.keys().next() else { return Ok(()) };
     let mut names: Vec<String> = volumes.values().take(LISTED_VOLUMES_MAX).map(|it| it.describe()).collect();
@@ -196,10 +195,6 @@ fn check_volumes(data: &[AppDataInfo], force: bool) -> Result<(), ExitError> {
         (volumes.len() > names.len()).then(|| format!("{} more", volumes.len() - LISTED_VOLUMES_MAX)),
     );
     let names = names.join(", ");
-    if force {
-        print_note(&format!("apps start elsewhere without the data in these volumes: {names}"));
-        return Ok(());
-    }
     Err(failed(format!(
         "apps have volumes on this machine: {names}. Move each first, as with 'platformd volumes move {} --to AGENT'",
         first.short()

@@ -42,6 +42,9 @@ pub struct Agent {
     pub runs_processes: bool,
     pub first_registered_at: String,
     pub started_at: String,
+    /// Only in the response to its removal: what that means for the apps with data there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Agent {

@@ -49,6 +49,9 @@ pub struct RecoveryInfo {
     /// The apps that do not serve yet, while it is `Starting`.
     pub starting: Vec<AppId>,
     pub failure: Option<String>,
+    /// After a dry run: what the request would have to accept.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::error::HazardInfo>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

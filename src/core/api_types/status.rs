@@ -198,8 +198,12 @@ problem_codes! {
     BrakeOn = "brake_on",
     /// An app or a project waits for a volume that is not on the disk, or whose agent is unreachable or takes no tasks.
     VolumeUnavailable = "volume_unavailable",
-    /// A volume was given up, so that its app or project starts empty.
+    /// A volume was given up, so that its app or project waits or has started empty.
     VolumeLost = "volume_lost",
+    /// A deleted volume does not expire, because it may be the only copy.
+    VolumeKept = "volume_kept",
+    /// Apps have volumes, and no admin has set a store or turned backups off.
+    VolumeUnprotected = "volume_unprotected",
     BackupFailing = "backup_failing",
     /// The latest backup of a volume, or of the state to the same target, has failed.
     VolumeBackupFailing = "volume_backup_failing",

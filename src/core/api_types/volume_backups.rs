@@ -141,7 +141,7 @@ pub struct BackupRequest {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct BackupRestoreRequest {
     pub backup: String,
     pub app: String,
@@ -151,6 +151,9 @@ pub struct BackupRestoreRequest {
     pub replace: Option<String>,
     #[serde(default)]
     pub add: bool,
+    /// Also takes a backup that was made without a pause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unpaused: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

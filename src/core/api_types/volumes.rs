@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{AgentId, AppId, InstanceId, ProjectDirectories, VolumeStatus, format_size};
+use crate::domain::{AgentId, AppId, InstanceId, ProjectDirectories, Retention, VolumeStatus, format_size};
 
 pub const TAR: &str = "application/x-tar";
 
@@ -34,6 +34,9 @@ pub struct VolumeInfo {
     /// The names at its top. Empty while a task uses the volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
+    /// Only for a deleted volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Retention>,
     /// About when its retention ends.
     pub expires_at: Option<String>,
     /// `None` if it is not backed up.

@@ -17,11 +17,18 @@ pub enum HazardKind {
     OpensPort,
     /// A migration cannot finish what it has begun.
     InterruptsMigration,
+    /// A backup replaces data that is there.
+    RevertsData,
 }
 
 impl HazardKind {
-    pub const ALL: &[Self] =
-        &[Self::StartsEmpty, Self::SecondWriter, Self::OpensPort, Self::InterruptsMigration];
+    pub const ALL: &[Self] = &[
+        Self::StartsEmpty,
+        Self::SecondWriter,
+        Self::OpensPort,
+        Self::InterruptsMigration,
+        Self::RevertsData,
+    ];
 
     /// As in the parameter `accept`.
     pub fn name(self) -> &'static str {
@@ -30,6 +37,7 @@ impl HazardKind {
             Self::SecondWriter => "secondWriter",
             Self::OpensPort => "opensPort",
             Self::InterruptsMigration => "interruptsMigration",
+            Self::RevertsData => "revertsData",
         }
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::InstanceId;
 
-/// How long agents keep the volumes of deleted apps, unless `--volume-retention` overrides it.
+/// How long agents keep a volume that expires, unless `--volume-retention` overrides it.
 pub const VOLUME_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Maximum number of volumes that an agent reports. It keeps any others.
@@ -65,12 +65,24 @@ pub enum VolumeStatus {
     InUse,
     /// It belongs to an app, and waits for a task or a scale-up.
     Stopped,
-    /// Its app was deleted. The agent deletes it after the retention time.
+    /// Its app was deleted, or has another volume. See [`Retention`].
     Deleted,
     /// The cluster has no record of who used it. It stays until a user decides.
     Unclaimed,
     /// The agent deletes it as soon as it can.
     Purging,
+}
+
+/// Whether the agent deletes a deleted volume after its retention time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Retention {
+    /// It may be the only copy, so it stays until it is purged or taken back.
+    Unlimited,
+    /// It expires, unless it is taken back before.
+    BackedUp,
+    /// It was replaced or given up, or is empty. It expires, and is not taken back.
+    Discarded,
 }
 
 impl VolumeStatus {

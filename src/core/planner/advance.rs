@@ -3,6 +3,7 @@
 //! Decisions depend only on the current instances, so that a new leader continues where the old one stopped.
 
 use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
+use super::kept_volumes::take_back;
 use super::kill_selection::victims;
 use super::migrations::final_failure;
 use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
@@ -261,8 +262,12 @@ pub(super) fn create(
     if state.is_stopping_earlier_run(app) || state.is_migration_withheld(app) {
         return Vec::new();
     }
+    if let Some(intents) = take_back(state, app) {
+        return intents;
+    }
     // A new instance would start empty in place of one whose data cannot be used yet.
-    let count = count.saturating_sub(self::count(&state.stopped_with_volumes(app)));
+    let awaited = state.stopped_with_volumes(app).len() + state.awaited_losses(app).count();
+    let count = count.saturating_sub(awaited.try_into().unwrap_or(u32::MAX));
     let ids: Vec<InstanceId> = (0..count.min(CREATED_PER_PASS_MAX)).map(|_| new_id(app)).collect();
     let part_max = usize::try_from(INSTANCES_PER_CREATE_MAX).unwrap_or(usize::MAX);
     let parts = ids.chunks(part_max);

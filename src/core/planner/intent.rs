@@ -42,6 +42,10 @@ pub enum Intent {
     RecordLoss(Vec<(AgentId, InstanceId)>),
     /// Restore expunged instances whose agent has reconnected.
     RestoreInstances(Vec<InstanceId>),
+    /// Give the volume of a deleted app the id under which the app takes it back.
+    RenameVolume { agent: AgentId, volume: InstanceId, to: InstanceId },
+    /// Create a stopped instance with such a volume.
+    AttachVolume { agent: AgentId, volume: InstanceId },
 }
 
 impl Intent {
@@ -78,6 +82,8 @@ impl From<Intent> for Command {
             Intent::Expunge(instances) => Self::Expunge { instances },
             Intent::RecordLoss(volumes) => RecoveryChange::RecordLoss(volumes).into(),
             Intent::RestoreInstances(instances) => Self::RestoreInstances { instances },
+            Intent::RenameVolume { agent, volume, to } => Self::RenameVolume { agent, volume, to },
+            Intent::AttachVolume { agent, volume } => Self::AttachVolume { agent, volume, replace: None },
         }
     }
 }

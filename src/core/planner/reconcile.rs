@@ -94,7 +94,7 @@ impl Reconciler {
 
 fn awaits_volume(state: &ClusterState, app: &AppId) -> bool {
     let counted = || state.app_instances(app).filter(|row| row.is_counted()).count();
-    !state.stopped_with_volumes(app).is_empty()
+    state.current(app).is_some_and(|current| current.spec.is_resident())
         && state.target_count(app).is_some_and(|target| counted() < target as usize)
 }
 

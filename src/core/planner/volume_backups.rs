@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::domain::volume_backup::{BackupContext, SAMPLES};
-use crate::domain::{AgentId, ParsedSchedule, Timestamp};
+use crate::domain::{AgentId, ParsedSchedule, Retention, Timestamp};
 use crate::state::{BackupChange, BackupRecord, BackupSubject, ClusterState};
 
 /// A failed backup is repeated after this time, until it has failed [`ATTEMPTS_MAX`] times in a row. Further attempts would
@@ -45,10 +45,15 @@ pub fn plan_backups(
         subjects.keys().filter(|it| !backups.records.contains(*it)).cloned().collect();
     // The volume that a recovery brings inherits the report of a lost one.
     let is_lost = |it: &BackupSubject| matches!(it, BackupSubject::Volume(volume) if state.recoveries.lost.contains(volume));
-    let gone = backups
-        .records
-        .iter()
-        .filter(|(it, record)| !subjects.contains_key(it) && record.running.is_none() && !is_lost(it));
+    // The record is what lets a deleted volume expire.
+    let expiring = state
+        .volumes
+        .values()
+        .filter(|it| state.retention(&it.agent, &it.instance) == Some(Retention::BackedUp));
+    let expiring: BTreeSet<_> = expiring.map(|row| BackupSubject::Volume(row.instance.clone())).collect();
+    let gone = backups.records.iter().filter(|(it, record)| {
+        !subjects.contains_key(it) && record.running.is_none() && !is_lost(it) && !expiring.contains(it)
+    });
     let removed: Vec<BackupSubject> = gone.map(|(subject, _)| subject.clone()).collect();
     let mut changes = Vec::new();
     if !added.is_empty() || !removed.is_empty() {

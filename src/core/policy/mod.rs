@@ -4,6 +4,7 @@
 //! belongs in `planner`, and a sentence for users in `responses`.
 
 mod data_work;
+mod deleted_volumes;
 mod failed_starts;
 mod held_apps;
 mod image_volumes;

@@ -86,7 +86,11 @@ pub(super) fn repeat_steps(
     for (migration, owner) in state.migrations_on_new_volumes(&changes) {
         let is_run = version_after(state, &changes, migration).is_some_and(|it| !is_stopped(&it.spec));
         if is_run && is_visible(migration) {
-            let text = format!("{migration} runs again, since the earlier volume of {owner} is gone");
+            let spec = version_after(state, &changes, owner).map(|it| &it.spec);
+            let text = match spec.is_some_and(|spec| !state.returning_volumes(owner, spec).is_empty()) {
+                true => format!("{migration} runs again, since {owner} was deleted"),
+                false => format!("{migration} runs again, since the earlier volume of {owner} is gone"),
+            };
             notes.push((migration.clone(), text));
         }
     }

@@ -45,6 +45,7 @@ impl RecoveryInfo {
             empty,
             status,
             starting,
+            hazards: Vec::new(),
             failure: if let RecoveryPhase::Failed(reason) = &row.phase { Some(reason.clone()) } else { None },
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::api_types::volume_backups::BackupStatus;
 use crate::api_types::volumes::{VolumeInfo, VolumeList};
-use crate::domain::VolumeStatus;
+use crate::domain::{Retention, VolumeStatus};
 use crate::state::{ClusterState, PersistentVolume};
 
 /// Maximum number of volumes in a list. The rest are only counted.
@@ -20,6 +20,9 @@ impl VolumeList {
 
 impl VolumeInfo {
     pub fn of(state: &ClusterState, volume: &PersistentVolume) -> Self {
+        let retention = state.retention(&volume.agent, &volume.instance);
+        // The agent may not have learnt yet that the volume stays.
+        let expires_at = volume.expires_at.filter(|_| retention != Some(Retention::Unlimited));
         Self {
             id: volume.instance.clone(),
             app: volume.app.clone(),
@@ -34,7 +37,8 @@ impl VolumeInfo {
             used_bytes: volume.content.as_ref().map(|content| content.bytes),
             measured_bytes: None,
             directories: volume.content.iter().flat_map(|content| content.paths.clone()).collect(),
-            expires_at: volume.expires_at.map(|at| at.to_string()),
+            retention,
+            expires_at: expires_at.map(|at| at.to_string()),
             backup: BackupStatus::of_volume(state, volume, state.now),
             moving_to: state
                 .volume_moves

@@ -17,6 +17,8 @@ pub(super) enum Obstacle<'a> {
     NoCommonAgent,
     /// A new volume would hide the data in this one.
     Unclaimed(&'a InstanceId),
+    /// Its volume was given up, and nobody has accepted that.
+    Lost,
     /// This instance still writes to the same directory.
     Writer(&'a InstanceId),
     /// The volume is being moved.
@@ -36,6 +38,9 @@ pub(super) fn agent_for<'a>(
         return state.earlier_writer(version).map_or(Ok(&volume.agent), |row| Err(Obstacle::Writer(&row.id)));
     }
     let project = version.app.project().ok_or(Obstacle::NoCommonAgent)?;
+    if state.awaited_losses(&project).next().is_some() {
+        return Err(Obstacle::Lost);
+    }
     if let Some(volume) = state.unclaimed_project_volume(&project) {
         return Err(Obstacle::Unclaimed(volume));
     }
@@ -103,6 +108,7 @@ pub(super) fn note(
              its data after 'platformd volumes purge {0}'.",
             volume.short()
         ),
+        Obstacle::Lost => format!("{project} has no volume, and does not start with an empty one by itself."),
         Obstacle::Moving => format!("The volume of {project} is being moved to another agent."),
         Obstacle::Writer(instance) => {
             format!("Instance {instance} must stop first, because it writes to the same directory.")

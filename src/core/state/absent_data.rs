@@ -13,7 +13,7 @@ pub enum Absence {
     NotOnDisk,
 }
 
-/// A volume without which its app was allowed to start. It is kept until an admin restores the data or accepts the loss.
+/// A volume that was given up. The record is kept until an admin restores the data or accepts the loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostVolume {
     pub volume: InstanceId,
@@ -23,6 +23,9 @@ pub struct LostVolume {
     pub at: Timestamp,
     /// See [`ClusterState::newest_backup`].
     pub backup: Option<Backup>,
+    /// Whether its app waits instead of starting empty. Never set below level 8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_awaited: bool,
 }
 
 impl LostVolume {
@@ -64,6 +67,11 @@ impl ClusterState {
 
     pub fn lost_volumes<'a>(&'a self, owner: &'a AppId) -> impl Iterator<Item = &'a LostVolume> {
         self.recoveries.lost.values().map(|row| &**row).filter(move |row| row.owner == *owner)
+    }
+
+    /// The lost volumes of `owner` that no empty ones may replace.
+    pub fn awaited_losses<'a>(&'a self, owner: &'a AppId) -> impl Iterator<Item = &'a LostVolume> {
+        self.lost_volumes(owner).filter(|row| row.is_awaited)
     }
 
     /// The ids of the volumes of `owner` that are lost or absent.

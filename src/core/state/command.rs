@@ -206,10 +206,13 @@ pub enum Command {
     /// `dispatcher`. Ignored when the app is not being upgraded.
     ExtendDeadline { app: AppId },
     /// Records all persistent volumes of an agent. Those without an instance count as used disk. Proposed by `dispatcher` and
-    /// `service`, like the next three.
+    /// `service`, like the next four.
     RecordVolumes { agent: AgentId, volumes: Vec<StoredVolume> },
     /// Lets agents delete volumes at once, and removes their instances. Refused when one is in use, unless `stop_tasks`.
     PurgeVolumes { volumes: Vec<(AgentId, InstanceId)>, stop_tasks: bool },
+    /// Starts the retention of deleted volumes, and takes them from their instances and projects. Ignores other volumes. Needs
+    /// [`Level::V0_5`].
+    DiscardVolumes { volumes: Vec<(AgentId, InstanceId)> },
     /// Lets an agent give a volume a new id. Refused unless it is deleted or unclaimed.
     RenameVolume { agent: AgentId, volume: InstanceId, to: InstanceId },
     /// Creates the instance after which an unclaimed volume is named. It takes the place of `replace`, or waits for a
@@ -527,6 +530,7 @@ impl Command {
             Self::ExtendDeadline { .. } => "extend_deadline",
             Self::RecordVolumes { .. } => "record_volumes",
             Self::PurgeVolumes { .. } => "purge_volumes",
+            Self::DiscardVolumes { .. } => "discard_volumes",
             Self::RenameVolume { .. } => "rename_volume",
             Self::AttachVolume { .. } => "attach_volume",
             Self::AdoptVolume { .. } => "adopt_volume",

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterState, GroupVersionRow};
-use crate::domain::{AppId, DeploymentId, ProjectDirectories, VolumeStatus};
+use crate::domain::{AppId, DeploymentId, ProjectDirectories, VolumeAction, VolumeStatus};
 
 impl ClusterState {
     /// The directories that the volume of `project` has, or gets when its apps start.
@@ -15,7 +15,9 @@ impl ClusterState {
         let mut directories: BTreeSet<&str> = mounts.map(|(directory, _)| directory).collect();
         let mut volumes = self.persistent_volumes(Some(project));
         volumes.retain(|it| {
-            it.status != VolumeStatus::Purging && own.is_none_or(|own| own.volume == it.instance)
+            let request = self.volume_row(&it.agent, &it.instance).and_then(|row| row.request.as_ref());
+            !matches!(request, Some(VolumeAction::Purge | VolumeAction::Release))
+                && own.is_none_or(|own| own.volume == it.instance)
         });
         for volume in &volumes {
             directories.extend(volume.content.iter().flat_map(|it| &it.paths).map(String::as_str));

@@ -71,6 +71,8 @@ pub enum RecoveryChange {
     ForgetLoss(Vec<InstanceId>),
     /// Lets held apps start. Migrations that have finished run again.
     Release(Vec<AppId>),
+    /// Follows `RecordLoss`. No empty volume takes the place of these until their loss is forgotten. Needs level 8.
+    AwaitLost(Vec<InstanceId>),
 }
 
 impl From<RecoveryChange> for super::Command {

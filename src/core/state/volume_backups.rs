@@ -7,7 +7,8 @@ use crate::domain::{
     AgentId, AppId, AppVersion, BackupPolicy, CompletedBackup, InstanceId, Timestamp, VolumeFailure,
 };
 
-/// The row of the settings that has the sealed [`crate::domain::BackupStore`].
+/// The row of the settings that has the sealed [`crate::domain::BackupStore`], or no secret if an admin has turned
+/// backups off.
 pub const BACKUP_STORE_KEY: &str = "backup-to";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

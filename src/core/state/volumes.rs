@@ -30,7 +30,7 @@ pub struct VolumeRow {
     pub expires_at: Option<Timestamp>,
     /// Part of the agent's used disk. Zero while an instance accounts for the volume.
     pub disk: Scalar,
-    /// What a user asked for (`PurgeVolumes`, `RenameVolume`).
+    /// What a user asked for (`PurgeVolumes`, `DiscardVolumes`, `RenameVolume`).
     pub request: Option<VolumeAction>,
     /// Whether the agent has stopped reporting a volume that an app has. Never set below [`Level::V0_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -90,7 +90,7 @@ impl ClusterState {
     }
 
     /// The instance, if it has a live task or its volumes on `agent`.
-    pub(super) fn instance_on(&self, agent: &AgentId, instance: &InstanceId) -> Option<&InstanceRow> {
+    pub(crate) fn instance_on(&self, agent: &AgentId, instance: &InstanceId) -> Option<&InstanceRow> {
         let row = self.instances.get(instance)?;
         row.occupying_task().filter(|task| task.agent == *agent).map(|_| &**row)
     }
@@ -120,18 +120,6 @@ impl ClusterState {
         // A task that fails to start leaves empty directories, about which nobody needs to decide.
         let is_empty = row.and_then(|row| row.content.as_ref()).is_some_and(|content| content.bytes == 0);
         if was_removed || is_empty { VolumeStatus::Deleted } else { VolumeStatus::Unclaimed }
-    }
-
-    /// What the agent must do with a volume.
-    pub fn volume_action(&self, agent: &AgentId, instance: &InstanceId) -> VolumeAction {
-        let row = self.volume_row(agent, instance).filter(|_| self.instance_on(agent, instance).is_none());
-        match row.map(|row| &row.request) {
-            Some(Some(request)) => request.clone(),
-            Some(None) if self.volume_status(agent, instance) == VolumeStatus::Deleted => {
-                VolumeAction::Release
-            }
-            Some(None) | None => VolumeAction::Keep,
-        }
     }
 
     pub fn persistent_volume(&self, agent: &AgentId, instance: &InstanceId) -> Option<PersistentVolume> {

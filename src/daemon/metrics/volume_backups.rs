@@ -26,6 +26,7 @@ pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, clock: Arc<dyn Clock
         for (since, subject, verified_at) in oldest.into_iter().take(VOLUMES_MAX) {
             if let (BackupSubject::Volume(volume), Some(app)) = (subject, subject.app())
                 && !state.recoveries.lost.contains(volume)
+                && state.attached_volume(&app, volume).is_some_and(|it| state.backup_plan(&it).is_some())
             {
                 let labels = [app.as_str(), volume.short()];
                 samples.set(&metrics::VOLUME_BACKUP_AGE, &labels, now.since(since).as_secs_f64());

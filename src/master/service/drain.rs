@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_core::domain::{
-    AgentId, AgentInfo, AgentStatus, AppId, Goal, Strategy, TaskState, TaskStatus, Timestamp, Violation,
+    AgentId, AgentInfo, AgentStatus, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp,
+    UnreachableStrategy, Violation,
 };
 use platformd_core::planner::volume_moves::plan_drain_move;
 use platformd_core::scheduler::{
-    Explanation, IneligibleAgents, IneligibleReason, agent_status, explain, recovery_advice,
+    Explanation, IneligibleAgents, IneligibleReason, agent_status, explain, lost_volume_note, recovery_advice,
 };
 use platformd_core::state::joins::JoinCommand;
 use platformd_core::state::{
@@ -99,7 +100,8 @@ impl ClusterService {
     }
 
     /// Removes an agent that is permanently gone. With `force`, its tasks count as lost and are replaced on other
-    /// agents, and its persistent volumes are abandoned. An agent that closed its connection counts as stopped at once.
+    /// agents, and its persistent volumes are given up, so that their apps wait. Returns a sentence about each of those.
+    /// An agent that closed its connection counts as stopped at once.
     /// An agent with a key of its own loses that key, and with `force` it is removed even while it is connected.
     ///
     /// # Errors
@@ -110,7 +112,7 @@ impl ClusterService {
         name: &str,
         force: bool,
         ineligible_agents: &IneligibleAgents,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Vec<String>, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let agent = find_agent(&view, name)?;
         let registered =
@@ -122,7 +124,7 @@ impl ClusterService {
         let in_service_error = || {
             let advice = match has_key {
                 true => {
-                    "stop it. With --force (force=true), it is disconnected, its key is revoked, and its volumes start empty"
+                    "stop it. With --force (force=true), it is disconnected, its key is revoked, and its volumes are given up"
                 }
                 false => {
                     "stop it. If its machine is lost, wait until 'platformd agents list' shows it as unreachable"
@@ -135,13 +137,20 @@ impl ClusterService {
         }
         let occupying: Vec<&InstanceRow> = view.instances_occupying(&agent).collect();
         let projects: Vec<&AppId> = view.projects_with_volume_on(&agent).collect();
-        if occupying.len() + projects.len() > 0 && !force {
+        let count = (occupying.len() + projects.len()).max(volumes.len());
+        if count > 0 && !force {
             return Err(ServiceError::Conflict(format!(
-                "agent '{name}' has {} tasks or persistent volumes; {data_advice}force its removal. With --force, they \
-                 count as lost: other agents replace the tasks, and volumes start empty. In the API, that is force=true",
-                occupying.len() + projects.len()
+                "agent '{name}' has {count} tasks or persistent volumes; {data_advice}force its removal. With --force, they \
+                 count as lost: other agents replace the tasks, and apps with volumes wait for 'platformd volumes recover' \
+                 or 'accept-loss'. In the API, that is force=true"
             )));
         }
+        let awaited = volumes.iter().filter(|it| waits_for_lost_data(&view, &it.app));
+        let awaited: Vec<_> = awaited.map(|it| it.instance.clone()).collect();
+        if !awaited.is_empty() && view.level() < Level::V0_5 {
+            return Err(ServiceError::NeedsLevel(Level::V0_5));
+        }
+        let wait = (!awaited.is_empty()).then(|| RecoveryChange::AwaitLost(awaited).into());
         let wiped = occupying.iter().filter(|row| row.has_volumes).map(|row| row.id.clone()).collect();
         let reason = "its agent was removed".to_owned();
         let status = TaskStatus::new(TaskState::Gone, view.now, &reason);
@@ -159,11 +168,12 @@ impl ClusterService {
         // If the agent returns, its volumes are unclaimed.
         let forget = Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() };
         let revoke = has_key.then(|| Command::Join(Box::new(JoinCommand::removal(&view, agent.clone()))));
-        let given_up: Vec<_> = volumes.into_iter().map(|it| (it.agent, it.instance)).collect();
+        let given_up: Vec<_> = volumes.iter().map(|it| (it.agent.clone(), it.instance.clone())).collect();
         let loss = (!given_up.is_empty()).then(|| RecoveryChange::RecordLoss(given_up).into());
         let commands = lost
             .into_iter()
             .chain(loss)
+            .chain(wait)
             .chain(removal)
             .chain(
                 projects
@@ -183,20 +193,30 @@ impl ClusterService {
                 "the key of agent '{name}' is revoked, but the agent had just changed; remove it again once it is unreachable"
             ))),
             true => Err(in_service_error()),
-            false => Ok(()),
+            false => Ok(describe_losses(&self.store.snapshot(), &volumes)),
         }
     }
+}
+
+/// `RELAUNCH_AFTER_TIMEOUT` says that an app may start empty.
+fn waits_for_lost_data(state: &ClusterState, owner: &AppId) -> bool {
+    state.current(owner).is_none_or(|it| it.spec.unreachable_strategy() == UnreachableStrategy::Disabled)
+}
+
+fn describe_losses(state: &ClusterState, volumes: &[PersistentVolume]) -> Vec<String> {
+    let lost = volumes.iter().filter_map(|it| state.recoveries.lost.get(&it.instance)).take(LISTED_IDS_MAX);
+    lost.map(|row| format!("{} {}", row.owner, lost_volume_note(state, row, state.now))).collect()
 }
 
 /// The volumes on `agent` with which apps run, or would start.
 fn volumes_of_apps(state: &ClusterState, agent: &AgentId) -> Vec<PersistentVolume> {
     let apps = state.instances_occupying(agent).filter(|row| row.has_volumes).map(|row| &row.app);
     let owners: BTreeSet<&AppId> = apps.chain(state.projects_with_volume_on(agent)).collect();
-    owners
-        .into_iter()
-        .flat_map(|owner| state.current_volumes(owner))
-        .filter(|it| it.agent == *agent)
-        .collect()
+    let present = owners.into_iter().flat_map(|owner| state.current_volumes(owner));
+    let known: BTreeSet<AppId> = state.volumes_on(agent).filter_map(|row| row.instance.parse_app()).collect();
+    let returning =
+        known.iter().filter_map(|app| Some(state.returning_volumes(app, &state.current(app)?.spec)));
+    present.chain(returning.flatten()).filter(|it| it.agent == *agent).collect()
 }
 
 /// What saves the data on an agent that is to be removed. Unless it is empty, the next step follows it.

@@ -80,7 +80,7 @@ pub use platformd_core::responses::{
 pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
-pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery};
+pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery, recovery_hazard};
 pub use secrets::{Replace, SecretOutcome, secret_storage};
 pub use tasks::KillMode;
 pub use tokens::token_digest;

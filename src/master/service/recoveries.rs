@@ -5,7 +5,7 @@ use super::{Caller, ClusterService, ServiceError, find_agent, find_volume, is_vo
 use platformd_base::env::random_uuid;
 use platformd_base::store::View;
 use platformd_core::api_types::recoveries::{LATEST_BACKUP, RecoveryRequest};
-use platformd_core::domain::{AgentId, AppId, Backup, InstanceId, VOLUME_PATHS_MAX};
+use platformd_core::domain::{AgentId, AppId, Backup, Hazard, HazardKind, InstanceId, VOLUME_PATHS_MAX};
 use platformd_core::scheduler::{
     check_move_target, choose_move_target, choose_restore_agent, describe_backup,
 };
@@ -174,6 +174,18 @@ pub fn earlier_recovery<'a>(state: &'a ClusterState, row: &Recovery) -> Option<&
     let is_same =
         earlier.phase == RecoveryPhase::Switched && id(earlier) == id(row) && earlier.only == row.only;
     (is_same && !row.was_absent).then_some(&**earlier)
+}
+
+/// A volume that has started in place of a lost one is there to be replaced.
+pub fn recovery_hazard(state: &ClusterState, row: &Recovery) -> Option<Hazard> {
+    let backup = row.backup.as_ref().filter(|it| !row.was_absent && !state.is_of_lost_volume(it))?;
+    let message = format!(
+        "volume {} of {} is available, and would be set back to the backup {}",
+        state.replaced_volume(row)?.instance.short(),
+        row.owner,
+        describe_backup(backup, state.now)
+    );
+    Some(HazardKind::RevertsData.of(&row.owner, message))
 }
 
 fn replaced_id(

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::volumes::discard_replaced;
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
-use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, TaskId};
+use platformd_core::domain::{AccessRole, AgentId, AppId, Goal, InstanceId, TaskId};
 use platformd_core::requests::{Change, Request};
 use platformd_core::state::{ClusterState, Command, RecoveryChange};
 
@@ -13,7 +14,7 @@ pub enum KillMode {
     /// They are launched again.
     Relaunch,
     /// New instances replace them, with empty persistent volumes. The old volumes are purged if the caller is an
-    /// admin, and otherwise kept like those of a deleted app.
+    /// admin, and otherwise expire.
     Wipe,
     /// They are removed, and their apps scale down.
     Scale,
@@ -44,12 +45,17 @@ impl ClusterService {
             }
             KillMode::Wipe => {
                 let instances: Vec<_> = instances_by_app(&state, &tasks).into_values().flatten().collect();
-                let may_purge = options.caller.access.role == AccessRole::Admin;
-                let purge = purge_command(&state, &instances).filter(|_| may_purge);
+                let volumes = volumes_of(&state, &instances);
+                let (purge, discard) = match options.caller.access.role {
+                    _ if volumes.is_empty() => (None, None),
+                    AccessRole::Admin => (Some(Command::PurgeVolumes { volumes, stop_tasks: true }), None),
+                    _ => (None, discard_replaced(&state, volumes)),
+                };
                 let loss = loss_command(&state, &instances);
                 let reason = "killed and wiped by request".to_owned();
                 let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
-                self.propose(&options.caller, loss.into_iter().chain(purge).chain([stop]).collect()).await?;
+                let commands = loss.into_iter().chain(purge).chain([stop]).chain(discard);
+                self.propose(&options.caller, commands.collect()).await?;
                 Ok(None)
             }
             KillMode::Scale => {
@@ -72,11 +78,9 @@ fn loss_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Comman
     (!absent.is_empty()).then(|| RecoveryChange::RecordLoss(absent).into())
 }
 
-fn purge_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Command> {
+fn volumes_of(state: &ClusterState, instances: &[InstanceId]) -> Vec<(AgentId, InstanceId)> {
     let rows = instances.iter().filter_map(|id| state.instances.get(id)).filter(|row| state.is_resident(row));
-    let volumes: Vec<_> =
-        rows.filter_map(|row| Some((row.task.as_ref()?.agent.clone(), row.id.clone()))).collect();
-    (!volumes.is_empty()).then_some(Command::PurgeVolumes { volumes, stop_tasks: true })
+    rows.filter_map(|row| Some((row.task.as_ref()?.agent.clone(), row.id.clone()))).collect()
 }
 
 fn instances_by_app(state: &ClusterState, tasks: &[TaskId]) -> BTreeMap<AppId, Vec<InstanceId>> {

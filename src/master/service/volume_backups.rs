@@ -14,7 +14,7 @@ use platformd_core::planner::volume_moves::plan_move;
 use platformd_core::responses::volume_backups::OpenFinding;
 use platformd_core::state::{
     BACKUP_STORE_KEY, BackupChange, BackupSubject, ClusterState, Command, MoveChange, PersistentVolume,
-    SettingRow, VolumeMove,
+    SettingChange, SettingRow, VolumeMove,
 };
 
 fn not_configured() -> ServiceError {
@@ -141,8 +141,15 @@ impl ClusterService {
                 .seal(&state, &SettingRow::sealed_name(BACKUP_STORE_KEY), &value)
                 .map(|sealed| (policy, sealed))
         };
+        // The setting without a store tells that an admin has decided against backups.
+        let off = target.is_none().then(|| Command::ChangeSetting {
+            key: BACKUP_STORE_KEY.to_owned(),
+            change: SettingChange::Set { text: "off".to_owned(), secret: None },
+        });
         let change = BackupChange::Configure(target.map(seal).transpose()?);
-        self.propose_accepted(caller, Command::ChangeBackups(Box::new(change))).await
+        let commands = [Command::ChangeBackups(Box::new(change))].into_iter().chain(off);
+        let applied = self.propose(caller, commands.collect()).await?;
+        applied.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }
 
     /// Asks for backups of the state, and of the volumes that [`find_volumes`] finds, by default all. Returns those volumes.

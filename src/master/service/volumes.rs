@@ -7,7 +7,9 @@ use tokio::time::timeout;
 use super::{Caller, ClusterService, ServiceError, find_agent};
 use platformd_base::env::random_uuid;
 use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
-use platformd_core::domain::{AgentId, AppId, InstanceId, VolumeStatus};
+use platformd_core::domain::{
+    AccessRole, AgentId, AppId, InstanceId, Level, Object, Permission, VolumeStatus,
+};
 use platformd_core::scheduler::choose_restore_agent;
 use platformd_core::state::{
     Absence, AgentRow, ClusterState, Command, InstanceRow, PersistentVolume, Recovery, RecoveryChange,
@@ -255,11 +257,17 @@ fn check_new_directories(
     )))
 }
 
+/// Follows the command that replaces these volumes. Until the masters can record that, the volumes stay like an only copy.
+pub(super) fn discard_replaced(state: &ClusterState, volumes: Vec<(AgentId, InstanceId)>) -> Option<Command> {
+    (!volumes.is_empty() && state.level() >= Level::V0_5).then_some(Command::DiscardVolumes { volumes })
+}
+
 impl ClusterService {
-    /// Lets agents delete volumes without a retention. Purges all of them or none, and returns them.
+    /// Lets agents delete volumes without a retention. For a deployer, it starts the retention of deleted volumes instead, so
+    /// that an admin can undo it. Purges all of them or none, and returns them.
     ///
     /// # Errors
-    /// As [`find_volume`], and `Conflict` if one is in use.
+    /// As [`find_volume`], `Conflict` if one is in use, and `Forbidden` if a deployer names one that is not deleted.
     pub async fn purge_volumes(
         &self,
         caller: &Caller,
@@ -272,9 +280,28 @@ impl ClusterService {
         }
         let view = self.store.consistent_snapshot().await?;
         check_can_change(&view)?;
-        let all = view.persistent_volumes(None);
+        let mut all = view.persistent_volumes(None);
+        all.retain(|it| {
+            let is_project = view.project_volumes.contains(&it.app);
+            caller.access.can_see(if is_project {
+                Object::Group(it.app.as_str())
+            } else {
+                Object::App(&it.app)
+            })
+        });
         let found: Vec<PersistentVolume> =
             names.iter().map(|name| find_among(&view, &all, name).cloned()).collect::<Result<_, _>>()?;
+        let volumes = found.iter().map(|volume| (volume.agent.clone(), volume.instance.clone())).collect();
+        if caller.access.role != AccessRole::Admin {
+            if found.iter().any(|volume| volume.status != VolumeStatus::Deleted) {
+                caller.authorize(Permission::Admin, Object::Cluster)?;
+            }
+            if view.level() < Level::V0_5 {
+                return Err(ServiceError::NeedsLevel(Level::V0_5));
+            }
+            self.propose_accepted(caller, Command::DiscardVolumes { volumes }).await?;
+            return Ok(found);
+        }
         if let Some(note) = found.iter().find_map(PersistentVolume::unknown_user_note) {
             return Err(ServiceError::Conflict(note));
         }
@@ -285,7 +312,6 @@ impl ClusterService {
                 "Volume {instance} is in use; stop, scale down or delete app '{app}' first"
             )));
         }
-        let volumes = found.iter().map(|volume| (volume.agent.clone(), volume.instance.clone())).collect();
         self.propose_accepted(caller, Command::PurgeVolumes { volumes, stop_tasks: false }).await?;
         Ok(found
             .into_iter()
@@ -333,10 +359,14 @@ impl ClusterService {
         let view = self.store.snapshot();
         let replace = check_restore(&view, &agent, &app, mode)?;
         if view.apps.contains(&app) {
-            let commands = vec![
+            let replaced = replace.as_ref().and_then(|id| view.attached_volume(&app, id));
+            let discard =
+                discard_replaced(&view, replaced.into_iter().map(|it| (it.agent, it.instance)).collect());
+            let mut commands = vec![
                 Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace },
                 RecoveryChange::RecordRestore(instance.clone()).into(),
             ];
+            commands.extend(discard);
             if let Some(refusal) = self.propose(caller, commands).await?.refusal() {
                 return Err(refusal.clone().into());
             }

@@ -93,8 +93,7 @@ export const actions = {
       toRequest: () => ({ method: 'DELETE', path: `/v2/apps${app}?force=true`, cli: `platformd delete ${app}` }),
       async preview() {
         const data = await dataOf(app), [path] = data.hostPaths;
-        const what = data.kind === 'projectVolume' ? 'Once no app of the project mounts it, this volume is' : 'These persistent volumes are';
-        const volumes = describeVolumes(data, `${what} deleted after the agent's retention time, 7 days by default. Until then, "platformd volumes restore" brings the data back.`);
+        const volumes = describeVolumes(data, 'The data stays, and deploying the app again takes it back.');
         return path ? html`${volumes}<p><b>Data:</b> ${path} stays on its host.</p>` : volumes;
       },
     });

@@ -131,8 +131,8 @@ const CASES: &[Case] = &[
         &[("corrupts", "pq"), ("share /srv/db", "h"), ("exit 0", "prqhs")],
     ),
     (Running, "restart shop/db -d", &[("stops before", "ipq"), (STAYS, "h"), ("exit 0", KINDS)]),
-    (Running, "delete shop/db -d", &[("retention", "iprq"), (STAYS, "qh"), ("exit 0", KINDS)]),
-    (Stopped, "delete shop/db --purge -d", &[("for good", "i"), ("stays in volume", "prq")]),
+    (Running, "delete shop/db -d", &[("takes it back", "iprq"), (STAYS, "qh"), ("exit 0", KINDS)]),
+    (Stopped, "delete shop/db --purge -d", &[("gives up", "i"), ("stays in volume", "prq")]),
     (Running, "DELETE /v2/apps/shop/db/tasks?wipe=true", &[("wipe keeps", "pqh")]),
     (Restored, "brake release", &[("with empty volumes", "iprq"), ("exit 0", "hs")]),
 ];

@@ -105,6 +105,27 @@ async fn imports_other_platformd_completely() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leaves_app_with_volumes_stopped_until_a_user_starts_it() {
+    let (there, here) = (leader().await, leader().await);
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
+    let db = json!({"id": "/db", "cmd": "serve", "instances": 2, "container": {"type": "MESOS", "volumes": [volume]}});
+    there.api.post("/v2/apps", db).await.expect_status(201);
+    let instances = async || here.api.get("/v2/apps/db").await.json()["app"]["instances"].clone();
+    for _ in 0..2 {
+        let (code, output) = import(&here, &there.address, &[]).await;
+        assert!(
+            code == 0 && output.contains("stays stopped") && output.contains("'platformd scale /db 2'"),
+            "{output}"
+        );
+        assert_eq!(instances().await, 0);
+    }
+    here.api.patch("/v2/apps/db", json!({"instances": 1})).await.expect_status(200);
+    here.api.settle();
+    import(&here, &there.address, &[]).await;
+    assert_eq!(instances().await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn gives_pods_no_service_port_of_imported_apps() {
     let (there, here) = (leader().await, leader().await);
     there.api.post("/v2/apps", json!({"id": "/web", "cmd": "serve", "ports": [0]})).await.expect_status(201);

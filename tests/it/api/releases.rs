@@ -4,6 +4,7 @@ mod cancelled;
 mod converted;
 mod empty_volumes;
 mod interrupted;
+mod kept_volumes;
 mod lifecycle;
 mod mounts;
 mod new_directories;

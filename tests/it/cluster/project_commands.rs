@@ -264,10 +264,9 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
         r"\nVolume: +\w{8} of /shop on localhost.*\n\nSERVICE .*\nmy_db ",
     );
     deployer("delete shopping", 1);
-    deployer("delete shop --purge", 1);
 
     let deleted = deployer("delete shop", 0);
-    assert_matches(&deleted, r"the data stays in volume \w{8} of /shop .*--volume-retention");
+    assert_matches(&deleted, r"the data stays in volume \w{8} of /shop .*takes it back");
     assert!(deleted.contains("secret /shop/compose/shared stays"), "{deleted}");
     let left: Value = serde_json::from_str(&admin("secret list -o json")).unwrap();
     let left: Vec<&Value> = left["secrets"].as_array().unwrap().iter().map(|it| &it["name"]).collect();
@@ -276,7 +275,10 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
     admin("secret set /shop/compose/db/password --generate");
     deployer(&deploy, 0);
     has_started(4);
-    assert!(admin("delete shop --purge").contains("for good"));
+    assert_matches(&deployer("delete shop --purge", 0), r"volume \w{8} of /shop .*expires after");
+    let listed: Value = serde_json::from_str(&admin("volumes list -o json")).unwrap();
+    assert_eq!(listed["volumes"][0]["retention"], "discarded");
+    admin(&format!("volumes purge {}", listed["volumes"][0]["id"].as_str().unwrap()));
     eventually("the volume is gone", || (!admin("volumes list").contains("/shop")).then_some(()));
 }
 

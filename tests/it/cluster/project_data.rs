@@ -104,13 +104,11 @@ fn shares_a_volume_that_starts_with_the_files_of_the_image_and_outlives_the_proj
 
     assert_eq!(http(api, "DELETE", "/v2/groups/shop", &[], "").unwrap().status, 200);
     wait_for_deployments(api);
-    let expires = || Some(!get(api, "/v1/volumes")?.json()["volumes"][0]["expiresAt"].is_null());
     assert_eq!(volume(&cluster, api, "deleted").0, id);
-    eventually("the retention starts", || expires()?.then_some(()));
+    assert_eq!(get(api, "/v1/volumes").unwrap().json()["volumes"][0]["retention"], "unlimited");
     let again = deploy(api, &[db("3")], &json!({}));
     assert!(again["warnings"][0]["message"].as_str().unwrap().contains("earlier volume"), "{again}");
     log("seed\nstart 1\nstop 1\nstart 2\nstop 2\nstart 3\n");
-    eventually("the retention is cancelled", || (!expires()?).then_some(()));
 }
 
 #[test]

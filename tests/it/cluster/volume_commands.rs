@@ -40,19 +40,22 @@ fn shows_retention_of_dev_and_waits_for_a_swap() {
             listed["volumes"].as_array()?.iter().find(|it| it["status"] == status && !it[field].is_null());
         Some(found?["id"].as_str()?.to_owned())
     };
-    let deploy = || {
-        apply(api, "/notes", &app);
-        let logs = || crate::spawned::platformd(&["logs", "--url", api, "notes"]).output().unwrap().stdout;
-        eventually("the task writes", || volume("inUse", "id").filter(|_| logs() == b"start number 1\n"))
-    };
-    deploy();
-    run(api, "delete notes", 0);
-    let deleted = eventually("the retention has begun", || volume("deleted", "expiresAt"));
+    apply(api, "/notes", &app);
+    let logs = || crate::spawned::platformd(&["logs", "--url", api, "notes"]).output().unwrap().stdout;
+    let first =
+        eventually("the task writes", || volume("inUse", "id").filter(|_| logs() == b"start number 1\n"));
+    run(api, "stop notes", 0);
+    eventually("the volume is measured", || volume("stopped", "usedBytes"));
+    let archive = dir.0.path().join("notes.tar");
+    run(api, &format!("volumes export {first} {}", archive.display()), 0);
+    run(api, &format!("volumes import {} --app notes --replace {first}", archive.display()), 0);
+    assert_eq!(eventually("the retention has begun", || volume("deleted", "expiresAt")), first);
     let list = run(api, "volumes list", 0);
-    assert!(list.ends_with("in 3d\n"), "{list}");
+    assert!(list.contains("in 3d\n"), "{list}");
 
-    let replaced = deploy();
-    let printed = run(api, &format!("volumes restore {deleted} --replace {replaced}"), 0);
+    run(api, "start notes", 0);
+    let replaced = eventually("the copy is in use", || volume("inUse", "id"));
+    let printed = run(api, &format!("volumes restore {first} --replace {replaced}"), 0);
     assert!(printed.contains("/notes: 1 of 1 instances ready"), "{printed}");
     assert_eq!(run(api, "logs notes", 0), "start number 2\n");
 }

@@ -53,18 +53,23 @@ pub(super) fn can_run_postgres() -> bool {
     has_root() && has_programs(&["psql", "/usr/lib/postgresql/15/bin/initdb"])
 }
 
+/// Returns the definition of the app.
+fn prepare_postgres(cluster: &Cluster) -> Value {
+    // The database runs as another user.
+    fs::set_permissions(cluster.dir.path(), fs::Permissions::from_mode(0o711)).unwrap();
+    let secrets = PathBuf::from(cluster.data_dir("secrets"));
+    fs::create_dir_all(&secrets).unwrap();
+    fs::write(secrets.join("postgres"), "pass-word-1\n").unwrap();
+    serde_json::from_str(include_str!("../../../examples/postgres.json")).unwrap()
+}
+
 #[test]
 fn database_keeps_its_data_until_it_is_purged() {
     if !can_run_postgres() {
         return;
     }
     let mut cluster = Cluster::start(1, 2, "process");
-    // The database runs as another user.
-    fs::set_permissions(cluster.dir.path(), fs::Permissions::from_mode(0o711)).unwrap();
-    let secrets = PathBuf::from(cluster.data_dir("secrets"));
-    fs::create_dir_all(&secrets).unwrap();
-    fs::write(secrets.join("postgres"), "pass-word-1\n").unwrap();
-    let mut app: Value = serde_json::from_str(include_str!("../../../examples/postgres.json")).unwrap();
+    let mut app = prepare_postgres(&cluster);
     let master = cluster.http[0].clone();
     let created = put(&master, "/postgres", &app).unwrap();
     assert_eq!(created.status, 201, "{}", created.body);
@@ -99,7 +104,7 @@ fn database_keeps_its_data_until_it_is_purged() {
     assert!(run(&cluster, &format!("volumes export {id} db.tar"), 1).contains("is in use"));
     assert!(run(&cluster, &format!("volumes purge {id}"), 1).contains("is in use"));
 
-    assert!(run(&cluster, "stop postgres", 0).contains("the data stays"));
+    run(&cluster, "stop postgres", 0);
     run(&cluster, &format!("volumes export {} db.tar", unused_volume(&cluster, "stopped")), 0);
     let agents = cluster.ask("/v1/agents").unwrap().json();
     let other =
@@ -173,8 +178,41 @@ fn keeps_volume_that_an_older_copy_of_the_master_does_not_know() {
     run(&cluster, &format!("volumes restore {id}"), 0);
     run(&cluster, "start notes", 0);
     wait_for_start(&cluster, 2);
+}
 
-    run(&cluster, "delete notes", 0);
-    let dir = cluster.data_dir("agent0/volumes");
-    eventually("the retention has passed", || (fs::read_dir(&dir).unwrap().count() == 0).then_some(()));
+#[test]
+fn database_starts_empty_only_after_its_loss_is_accepted() {
+    if !can_run_postgres() {
+        return;
+    }
+    let mut cluster = Cluster::start(1, 0, "process");
+    cluster.agent_flags = vec!["--volume-retention=0s".to_owned()];
+    cluster.add_agent();
+    let app = prepare_postgres(&cluster);
+    apply(&cluster.http[0], "/postgres", &app);
+    let (first, _) = query(&cluster, "", "CREATE TABLE t AS SELECT 42 AS x");
+    assert!(run(&cluster, "status", 0).contains("the data of /postgres is in no backup"));
+    run(&cluster, "volumes backup-to --off", 0);
+    assert!(!run(&cluster, "status", 0).contains("no backup"));
+
+    run(&cluster, "delete postgres", 0);
+    unused_volume(&cluster, "deleted");
+    assert!(run(&cluster, "status", 0).contains("MiB) has no backup, so it stays"));
+    assert!(run(&cluster, "volumes list", 0).ends_with("never\n"));
+    cluster.add_agent();
+    apply(&cluster.http[0], "/postgres", &app);
+    let (second, rows) = query(&cluster, &first, "SELECT x FROM t");
+    assert_eq!(rows, "42", "after a deletion");
+
+    let agent = cluster.running("/postgres", 1)[0]["slaveId"].as_str().unwrap().to_owned();
+    run(&cluster, "stop postgres --force", 0);
+    cluster.agents[0] = None;
+    let path = format!("/v1/agents/{agent}?force=true");
+    eventually("the agent is removed", || {
+        http(&cluster.http[0], "DELETE", &path, &[], "").filter(|it| it.status == 200)
+    });
+    assert!(run(&cluster, "start postgres --timeout 2s", 6).contains("not done"));
+    assert!(run(&cluster, "explain postgres", 0).contains("waits for its data"));
+    run(&cluster, "volumes accept-loss postgres", 0);
+    assert_eq!(query(&cluster, &second, "SELECT to_regclass('t') IS NULL").1, "t");
 }

@@ -103,12 +103,10 @@ quietly platformd volumes backup shop
 dead=$(machine_of shop)
 switch_off "$dead"
 wait_for 120 "status names the volume" has_problem volume_unavailable
-expect_failure "on a terminal, the removal asks" "*gives up volume*newest backup*nothing was changed*" \
+expect_failure "on a terminal, the removal asks" "*give up its tasks and volumes*nothing was changed*" \
     script --quiet --return --command "platformd agents remove --force m$dead" /dev/null <<<n
 quietly platformd agents remove --force "m$dead" </dev/null
-wait_for 180 "the shop has started empty" orders
-quietly platformd volumes backup shop
-status_says "started empty"
+status_says "waits for its data"
 follow_status
 expect_match "the backup of the lost volume is restored" "*teapot*spoon*" orders
 ! has_problem volume_lost >/dev/null || fail "status still lists the loss"

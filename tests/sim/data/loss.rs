@@ -50,7 +50,6 @@ enum Phase {
 
 struct Progress {
     phase: Cell<Phase>,
-    may_start_empty: Cell<bool>,
 }
 
 fn id(name: &str) -> AppId {
@@ -63,7 +62,7 @@ pub fn run(seed: u64, oracle: &Oracle) -> Result<String, String> {
     let disaster = [CutOff, Removed, PowerOff, DiskLost, BadWrite][(seed % 5) as usize];
     let hit = OWNERS[(seed % 2) as usize];
     let (mut sim, masters, machines) = start_cluster(seed, oracle, simulation::DURATION_MAX);
-    let progress = Rc::new(Progress { phase: Cell::new(Phase::SetUp), may_start_empty: Cell::new(false) });
+    let progress = Rc::new(Progress { phase: Cell::new(Phase::SetUp) });
     let operator = Operator::new(masters.clone(), oracle.clone());
     sim.client("client", SeededRng::scope(seed, operate(operator, disaster, hit, Rc::clone(&progress))));
 
@@ -163,7 +162,7 @@ fn write(machines: &[Arc<Machine>], progress: &Progress) -> Result<(), String> {
         let mut disk = disk(machine);
         let initial = if progress.phase.get() == Phase::SetUp { REAL_DATA } else { 0 };
         let writes = disk.writes.entry(volume.clone()).or_insert(initial);
-        if *writes < REAL_DATA && !progress.may_start_empty.get() {
+        if *writes < REAL_DATA {
             return Err(format!("started empty: {volume} on {}", machine.name));
         }
         *writes += 1;
@@ -223,12 +222,11 @@ async fn operate(
     }
     try_the_usual(&operator).await;
     if disaster == Disaster::Removed {
-        progress.may_start_empty.set(true);
         while operator.oracle.state().agents.contains(&agent) {
             operator.try_once("DELETE", &format!("/v1/agents/{agent}?force=true"), None).await;
             pause(1_000).await;
         }
-        // The newest backup in the store may now be that of an empty volume.
+        // The app must not start in this time.
         pause(5_000).await;
         operator.try_once("POST", "/v1/volume-backups", Some(&json!({}))).await;
         pause(8_000).await;
@@ -236,13 +234,13 @@ async fn operate(
     for name in affected {
         let request = json!({"name": name});
         while switched_at(&operator.oracle.state(), name).is_empty() {
-            operator.try_once("POST", "/v1/volume-recoveries", Some(&request)).await;
+            operator.try_once("POST", "/v1/volume-recoveries?accept=revertsData", Some(&request)).await;
             pause(2_000).await;
             if draw(8) == 0 {
                 operator.try_once("DELETE", &format!("/v1/volume-recoveries?name={name}"), None).await;
             }
         }
-        operator.try_once("POST", "/v1/volume-recoveries", Some(&request)).await;
+        operator.try_once("POST", "/v1/volume-recoveries?accept=revertsData", Some(&request)).await;
     }
     progress.phase.set(Phase::Recovered);
     Ok(())

@@ -80,6 +80,9 @@ pub struct SourceFlags {
     /// Agent that gets the backup [default: that of the replaced volume, or one that suits the app]
     #[arg(long, requires = "backup")]
     agent: Option<String>,
+    /// Also take a backup that was made without a pause, in which only a dump is consistent
+    #[arg(long, requires = "backup")]
+    allow_unpaused: bool,
 }
 
 fn failed(message: impl Into<String>) -> ExitError {
@@ -391,10 +394,17 @@ pub(super) async fn restore(
     app: String,
     flags: RestoreFlags,
 ) -> Result<(), ExitError> {
-    let SourceFlags { backup, from, agent } = source;
+    let SourceFlags { backup, from, agent, allow_unpaused } = source;
     let backup = backup.unwrap_or_default();
-    let request =
-        BackupRestoreRequest { backup, app, from, agent, replace: flags.replace.clone(), add: flags.add };
+    let request = BackupRestoreRequest {
+        backup,
+        app,
+        from,
+        agent,
+        replace: flags.replace.clone(),
+        add: flags.add,
+        allow_unpaused,
+    };
     let response = send(master, Method::POST, RESTORES_PATH, Some(Json::of(&request))).await?;
     let started: BackupRestore = body_of(master, response)?;
     let (volume, agent) = (&started.volume, &started.agent);

@@ -1,6 +1,5 @@
 //! `platformd volumes recover` and `accept-loss`
 
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use hyper::Method;
@@ -8,10 +7,9 @@ use tokio::time::Instant;
 
 use super::backups::{poll, print_caveats};
 use super::body_of;
-use crate::Consent;
+use crate::client::consent::print_hazards;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send};
 use crate::client::json::Json;
-use crate::output::screen::confirm;
 use crate::output::table::{age, join};
 use crate::output::{now, print, print_note};
 use crate::{ExitError, exit_code};
@@ -83,13 +81,14 @@ pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<()
     print(&describe_plan(&info))?;
     info.backup.iter().for_each(print_caveats);
     if flags.dry_run {
+        print_hazards(&info.hazards);
         return print("this was a dry run; nothing was changed\n");
     }
     if info.status == RecoveryStatus::Checked {
-        if master.consent != Consent::Given {
-            check_unasked(&info)?;
+        // A hazard has a question of its own.
+        if info.hazards.is_empty() {
             master.announce();
-            confirm("Restore it?")?;
+            master.confirm("Restore it?")?;
         }
         // The user has agreed to this plan, and to no other.
         let request = RecoveryRequest {
@@ -106,18 +105,6 @@ pub(super) async fn run(master: &MasterClient, flags: RecoverFlags) -> Result<()
         _ if flags.detach => print("the recovery is running; the same command without --detach follows it\n"),
         _ => follow(master, &info, flags.timeout).await,
     }
-}
-
-/// The machine may have come back since `status` gave its advice, and without a terminal nobody reads the plan.
-fn check_unasked(info: &RecoveryInfo) -> Result<(), ExitError> {
-    let is_lost = info.is_replaced_absent || info.backup.as_ref().is_some_and(|it| it.is_of_lost_volume);
-    if info.replaced.is_none() || is_lost || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Ok(());
-    }
-    Err(failed(format!(
-        "nothing was changed, since the volume of {} is available; pass --yes to replace it",
-        info.app
-    )))
 }
 
 fn describe_plan(info: &RecoveryInfo) -> String {

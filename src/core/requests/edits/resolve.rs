@@ -142,7 +142,7 @@ impl Resolver<'_> {
         if requested_spec(edit).is_some() {
             warnings.extend(missing_secrets(state, &spec));
         }
-        warnings.extend(warn::unclaimed_volume(state, app, &spec));
+        warnings.extend(warn::earlier_volumes(state, app, &spec));
         planner::fit_to_agents(state, &mut spec);
         let current = state.current(app);
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.

@@ -25,12 +25,19 @@ pub(super) fn about_changes(
     warnings
 }
 
-/// Says so if new instances of `spec` start with empty volumes, although an agent has unclaimed ones of the app. The release
-/// of a restored cluster's brake checks this itself.
-pub(super) fn unclaimed_volume(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<String> {
+/// Says what becomes of the volumes that the app has had earlier. The release of a restored cluster's brake checks this itself.
+pub(super) fn earlier_volumes(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<String> {
     let holders = || state.app_instances(app).filter(|row| row.has_volumes).count();
     if !spec.is_resident() || state.is_braked_after_restore() || holders() >= spec.instances as usize {
         return None;
+    }
+    let returning = state.returning_volumes(app, spec);
+    if let Some(first) = returning.first() {
+        let more =
+            if returning.len() > 1 { format!(" and {} more", returning.len() - 1) } else { String::new() };
+        let taken =
+            || format!("gets its earlier volume {}{more} back, with the data in it", first.instance.short());
+        return Some(format!("{app} {}", state.return_obstacle(app, spec, &returning).unwrap_or_else(taken)));
     }
     let volumes = state.persistent_volumes(Some(app));
     let name = volumes.iter().find(|volume| volume.status == VolumeStatus::Unclaimed)?.instance.short();

@@ -47,7 +47,15 @@ pub fn awaited_volume_notes(state: &ClusterState, owner: &AppId, now: Timestamp)
         lacks_instances || state.instances.get(&volume.instance).is_some_and(|row| row.is_counted())
     };
     let needed = state.current_volumes(owner).into_iter().filter(is_needed);
-    needed.filter_map(|volume| awaited_volume_note(state, &volume, now)).take(NOTES_MAX).collect()
+    let earlier = state.current(owner).and_then(|current| {
+        let volumes = state.returning_volumes(owner, &current.spec);
+        state.return_obstacle(owner, &current.spec, &volumes)
+    });
+    needed
+        .filter_map(|volume| awaited_volume_note(state, &volume, now))
+        .take(NOTES_MAX)
+        .chain(earlier)
+        .collect()
 }
 
 fn awaited_volume_note(state: &ClusterState, volume: &PersistentVolume, now: Timestamp) -> Option<String> {
@@ -87,11 +95,16 @@ fn awaited_volume_note(state: &ClusterState, volume: &PersistentVolume, now: Tim
 /// A sentence without its final stop.
 pub fn lost_volume_note(state: &ClusterState, lost: &LostVolume, now: Timestamp) -> String {
     let LostVolume { volume, owner, hostname, .. } = lost;
-    let verb = if state.current_volumes(owner).is_empty() { "will start" } else { "started" };
+    let present = state.current_volumes(owner).len();
+    let (effect, then) = match (lost.is_awaited, present) {
+        (true, 0) => ("waits for its data", "starts empty"),
+        (true, _) => ("lacks data", "goes on without it"),
+        (false, 0) => ("will start empty", "goes on without the data"),
+        (false, _) => ("started empty", "goes on without the data"),
+    };
     let advice = recovery_advice(state, owner, volume, now);
     format!(
-        "{verb} empty, because its volume {} on {hostname} was given up; {}; 'platformd volumes accept-loss {owner}' goes \
-         on without the data",
+        "{effect}, because its volume {} on {hostname} was given up; {}; 'platformd volumes accept-loss {owner}' {then}",
         volume.short(),
         advice.as_deref().unwrap_or("'platformd volumes restore' or 'import' brings a copy back")
     )

@@ -1,5 +1,5 @@
 use super::*;
-use crate::domain::{Goal, StoredVolume, Volume, VolumeAction, VolumeContent, VolumeStatus};
+use crate::domain::{Goal, StoredVolume, Volume, VolumeContent, VolumeStatus};
 use crate::state::{Command, Refusal};
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
@@ -114,7 +114,7 @@ fn gives_a_deleted_volume_back_until_its_agent_has_deleted_it() {
     let delete = |cluster: &mut TestCluster| {
         cluster.remove(&writer("/shop/db"));
         cluster.settle();
-        assert_eq!(cluster.state.volume_action(&agent, &volume), VolumeAction::Release);
+        assert_eq!(cluster.state.volume_status(&agent, &volume), VolumeStatus::Deleted);
     };
     delete(&mut cluster);
     cluster.deploy(&writer("/shop/db").instances(0));
@@ -124,8 +124,8 @@ fn gives_a_deleted_volume_back_until_its_agent_has_deleted_it() {
     let mut restored = cluster.state.clone();
     restored.epoch += 1;
     assert_eq!(
-        restored.volume_action(&agent, &volume),
-        VolumeAction::Keep,
+        restored.volume_status(&agent, &volume),
+        VolumeStatus::Unclaimed,
         "it may have been used after the backup"
     );
     report(&mut cluster, &agent, &[]);

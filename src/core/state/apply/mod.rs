@@ -223,6 +223,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             releases::record_extras(state, deployment, extras, record);
         }
         Command::PurgeVolumes { volumes, stop_tasks } => volumes::purge(state, volumes, *stop_tasks, record),
+        Command::DiscardVolumes { volumes } => volumes::discard(state, volumes, record),
         Command::RenameVolume { agent, volume, to } => volumes::rename(state, agent, volume, to, record),
         Command::AttachVolume { agent, volume, replace } => {
             volumes::attach(state, agent, volume, replace.as_ref(), record);

@@ -66,7 +66,7 @@ pub(super) fn set(
     state.project_volumes.insert(project.clone(), row);
 }
 
-/// Takes a volume that is purged or renamed from its project.
+/// Takes a volume that is purged, discarded or renamed from its project.
 pub(super) fn release(state: &mut ClusterState, agent: &AgentId, volume: &InstanceId) {
     if let Some(project) = state.project_of_volume(agent, volume) {
         state.project_volumes.remove(&project);

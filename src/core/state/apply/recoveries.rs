@@ -56,6 +56,13 @@ pub(super) fn apply(state: &mut ClusterState, change: &RecoveryChange, record: &
                 record_loss(state, agent, volume);
             }
         }
+        RecoveryChange::AwaitLost(volumes) => {
+            for volume in volumes {
+                if let Some(row) = state.recoveries.lost.get_mut(volume) {
+                    row.is_awaited = true;
+                }
+            }
+        }
         RecoveryChange::ForgetLoss(volumes) => forget_losses(state, volumes),
         RecoveryChange::Release(apps) => {
             for app in apps {
@@ -184,7 +191,8 @@ fn record_loss(state: &mut ClusterState, agent: &AgentId, volume: &InstanceId) {
         hold_apps(state, &owner);
     }
     let (hostname, backup) = (state.agent_name(agent).to_owned(), state.newest_backup(volume).cloned());
-    let row = LostVolume { volume: volume.clone(), owner, hostname, at: state.now, backup };
+    let row =
+        LostVolume { volume: volume.clone(), owner, hostname, at: state.now, backup, is_awaited: false };
     state.recoveries.lost.insert(volume.clone(), row);
 }
 

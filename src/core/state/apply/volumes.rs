@@ -92,6 +92,22 @@ pub(super) fn purge(
     }
 }
 
+pub(super) fn discard(state: &mut ClusterState, volumes: &[(AgentId, InstanceId)], record: &mut Recorder) {
+    for (agent, id) in volumes {
+        if state.persistent_volume(agent, id).is_none_or(|it| it.status != VolumeStatus::Deleted) {
+            continue;
+        }
+        update(state, agent, id, |row| {
+            row.was_claimed = true;
+            row.request.get_or_insert(VolumeAction::Release);
+        });
+        project_volumes::release(state, agent, id);
+        if state.instance_on(agent, id).is_some() {
+            retire(state, id, "its volume was given up", record);
+        }
+    }
+}
+
 /// Whether the volume exists, and neither an instance nor a task has it.
 pub(super) fn is_free(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> bool {
     state.persistent_volume(agent, id).is_some_and(|volume| volume.status.is_restorable() && !volume.has_task)

@@ -15,10 +15,15 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let is_in_service = |agent: &AgentId| {
         state.agents.get(agent).is_some_and(|row| row.can_run_tasks()) && !state.drains.contains(agent)
     };
-    let reported = state.volumes.values().filter(|row| row.is_missing || !is_in_service(&row.agent));
+    let reported = state.volumes.values().filter(|row| {
+        row.is_missing
+            || !is_in_service(&row.agent)
+            || state.volume_status(&row.agent, &row.instance).is_restorable()
+    });
     let projects = state.project_volumes.iter().filter(|(_, row)| !is_in_service(&row.agent));
     let owners: BTreeSet<AppId> = reported
         .filter_map(|row| row.instance.parse_app())
+        .filter(|owner| !state.apps_of_volume(owner).is_empty())
         .chain(projects.map(|(project, _)| project.clone()))
         .collect();
     let waiting = owners.iter().flat_map(|owner| {

@@ -8,6 +8,7 @@ mod absent_data;
 mod closed_ports;
 mod error_rates;
 mod image_volumes;
+mod kept_volumes;
 mod machines;
 mod masters;
 mod memory_kills;
@@ -300,6 +301,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(image_volumes::problems(state, &facts.whole_state));
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
     problems.extend(volume_backups::problems(state, now));
+    problems.extend(kept_volumes::problems(state));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
     problems.extend(facts.failing_receivers.iter().map(|(receiver, reason)| {

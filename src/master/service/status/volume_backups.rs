@@ -1,16 +1,21 @@
-//! Data that lacks a recent backup, while backups of volumes are on.
+//! Data that lacks a recent backup.
+
+use std::collections::BTreeSet;
 
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{ParsedSchedule, Timestamp};
 use platformd_core::planner::volume_backups::is_backup_overdue;
 use platformd_core::responses::volume_backups::OpenFinding;
-use platformd_core::state::{BackupRecord, BackupSubject, ClusterState};
+use platformd_core::state::{BACKUP_STORE_KEY, BackupRecord, BackupSubject, ClusterState};
 
 /// Maximum number of problems of each kind.
 const PROBLEMS_MAX: usize = 20;
 
 pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let backups = &state.volume_backups;
+    if !state.settings.contains(BACKUP_STORE_KEY) {
+        return Vec::from_iter(missing_store(state));
+    }
     let Some(schedule) = backups.writing_policy().and_then(|policy| policy.parse_schedule().ok()) else {
         return Vec::new();
     };
@@ -55,6 +60,18 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     });
     let problems = of_volumes.take(PROBLEMS_MAX).chain(of_cluster).chain(of_agents.take(PROBLEMS_MAX));
     problems.chain(of_hosts.take(PROBLEMS_MAX)).chain(findings(state).take(PROBLEMS_MAX)).collect()
+}
+
+fn missing_store(state: &ClusterState) -> Option<Problem> {
+    let owners: BTreeSet<_> =
+        state.backed_up_volumes(None).into_iter().map(|(volume, _)| volume.app).collect();
+    let first = owners.first()?;
+    let others = if owners.len() > 1 { format!(" and {} more", owners.len() - 1) } else { String::new() };
+    let message = format!(
+        "the data of {first}{others} is in no backup; set a store with 'platformd volumes backup-to URL', or do without \
+         backups with 'platformd volumes backup-to --off'"
+    );
+    Some(Problem::new(ProblemCode::VolumeUnprotected, Subject::Cluster("backup-to".to_owned()), message))
 }
 
 fn findings(state: &ClusterState) -> impl Iterator<Item = Problem> {

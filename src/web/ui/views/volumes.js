@@ -12,7 +12,7 @@ import { isProject } from '../store.js';
 
 /**
  * @typedef {{ id: string, app: string, agent: string, hostname: string, status: string, reservedBytes: number | null,
- *   usedBytes: number | null, measuredBytes?: number, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
+ *   usedBytes: number | null, measuredBytes?: number, expiresAt: string | null, retention?: string, backup?: Backup, movingTo?: string }} Volume
  * @typedef {{ latest: { at: string, bytes: number, isUnpaused?: boolean } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null,
  *   verifiedAt?: string, findings?: string[] }} Backup
  * @typedef {import('../router.js').Context<{ volumes?: Volume[], volumesOmitted: number }>} Context
@@ -62,7 +62,7 @@ function row(volume, { cluster }) {
   return html`<tr key="${fullName(volume)}"><th scope="row" class="mono">${icon(shape)} ${shortId(id)}</th>
     <td class="breaks">${cluster.apps.has(app) || isProject(app) ? html`<a data-row href="${linkTo('apps', app)}">${app}</a>` : app}</td>
     <td class="wide"><a href="${linkToAgent(agent)}">${hostname}</a></td>
-    <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}${volume.movingTo && html`<span class="soft">, moving to ${volume.movingTo}</span>`}</td>
+    <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}${volume.retention === 'unlimited' && html`<span class="soft">, kept until it is purged</span>`}${volume.movingTo && html`<span class="soft">, moving to ${volume.movingTo}</span>`}</td>
     <td class="wide">${lastBackup(volume)}</td>
     <td class="wide number">${size(reservedBytes)}</td><td class="wide number">${size(usedBytes ?? volume.measuredBytes ?? null)}</td>
     <td class="number">${may('admin') && ['deleted', 'unclaimed'].includes(status) && html`

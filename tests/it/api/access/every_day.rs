@@ -1,6 +1,6 @@
 //! What tokens need in daily work, and what an admin's work must leave to them.
 
-use platformd::domain::{AgentId, StoredVolume, TaskState, TaskStatus};
+use platformd::domain::{AgentId, Goal, StoredVolume, TaskState, TaskStatus, VolumeAction};
 
 use super::*;
 
@@ -21,6 +21,38 @@ async fn only_the_wipe_of_an_admin_purges_a_volume() {
         let listed = ann.get("/v1/volumes").await.json();
         let volume = listed["volumes"].as_array().unwrap().iter().find(|it| it["app"] == id);
         assert_eq!(volume.unwrap()["status"], expected, "{listed}");
+        assert_eq!(volume.unwrap()["retention"] == "discarded", expected == "deleted", "{listed}");
+    }
+}
+
+#[tokio::test]
+async fn purge_of_a_deployer_lets_only_deleted_volumes_of_its_scope_expire() {
+    let ann = Client::admin();
+    let shop = ann.shop_deployer().await;
+    let volumes = json!([{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]);
+    for (id, status, action) in
+        [("/shop/db", 200, VolumeAction::Release), ("/other/db", 404, VolumeAction::Keep)]
+    {
+        let task = ann.run(with(container(id), "/container/volumes", volumes.clone())).await;
+        let (agent, instance) =
+            (ann.api.state().task(&task).unwrap().1.agent.clone(), task.parts().unwrap().0);
+        ann.api.record(Command::RecordVolumes {
+            agent: agent.clone(),
+            volumes: vec![StoredVolume::new(instance.clone())],
+        });
+        let purge = || shop.post("/v1/volumes/purge", json!({"volumes": [instance]}));
+        purge().await.expect_status(if status == 200 { 403 } else { 404 });
+        ann.delete(&format!("/v2/apps{id}")).await.expect_status(200);
+        purge().await.expect_status(status);
+        let killed = TaskStatus::new(TaskState::Killed, ann.api.state().now, "");
+        let stop = Command::SetGoal {
+            instances: vec![instance.clone()],
+            goal: Goal::Decommissioned,
+            reason: String::new(),
+        };
+        ann.api.record(stop);
+        ann.api.record(Command::RecordStatuses { agent: agent.clone(), statuses: vec![(task, killed)] });
+        assert_eq!(ann.api.state().volume_action(&agent, &instance), action);
     }
 }
 

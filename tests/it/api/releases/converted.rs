@@ -332,6 +332,7 @@ async fn status_reports_a_database_that_its_upgrade_leaves_down() {
             let text = shop.expect("status shop", &["exit 0"]).await;
             assert_eq!(text.contains(DOWN), is_late, "{text}");
         }
+        shop.expect("volumes backup-to --off", &["exit 0"]).await;
         let problems = shop.api().get("/v1/status").await.json()["problems"].clone();
         assert_eq!((&problems[0]["code"], &problems[1]), (&json!("app_down"), &Value::Null), "{problems}");
         assert_ne!(problems[0]["isTransient"], true);

@@ -185,6 +185,7 @@ pub(super) fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Opt
         17 if b % 2 == 0 => Command::MoveVolume(Box::new(MoveChange::Drain { agent })),
         17 => volume()
             .map(|(agent, copy)| Command::MoveVolume(Box::new(MoveChange::PurgeCopy { agent, copy })))?,
+        18 if c % 2 == 0 => Command::DiscardVolumes { volumes: vec![volume()?] },
         18 => Command::PurgeVolumes { volumes: vec![volume()?], stop_tasks: b % 4 == 0 },
         19 => {
             let (agent, volume) = volume()?;
