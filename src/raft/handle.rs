@@ -25,6 +25,7 @@ use super::membership::Membership;
 use super::membership_status::{MembershipStatus, PeerReports};
 use super::network::ClientFactory;
 use super::peer_discovery::{self, PeerDiscovery, Superseded};
+use super::records::StoredMembershipRecord;
 use super::server::Server;
 use super::settings::{RaftSettings, StartError};
 use super::snapshots::Snapshots;
@@ -32,6 +33,7 @@ use super::state_machine::{PublishedState, StateMachine};
 use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
+use super::wal::recover::{Recovered, recover};
 use super::{data_dir, way_back};
 use platformd_base::env::{self, Clock};
 use platformd_base::store::{Leadership, StateStore};
@@ -84,8 +86,13 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let published = Arc::new(PublishedState::default());
     let state_machine =
         StateMachine::open(snapshots.clone(), Arc::clone(&published)).map_err(snapshot_error)?;
+    let recovered = recover(&dir.log)?;
+    // Any other master gets a lost end from the leader again.
+    if is_only_voter(dir.node, &recovered, &state_machine, &settings) {
+        recovered.check_synced_end(&dir.log)?;
+    }
     let (log, log_closed) =
-        LogStore::open(&dir.log, settings.segment_bytes, Arc::clone(&counters), dir.lock)?;
+        LogStore::open(&dir.log, recovered, settings.segment_bytes, Arc::clone(&counters), dir.lock)?;
     let log = log.with_identity(dir.identity, &dir.log)?;
     let log_reader = log.reader();
 
@@ -185,6 +192,17 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         log_closed: Mutex::new(Some(log_closed)),
     };
     Ok(RaftHandle { running: Arc::new(running) })
+}
+
+/// Whether this master would become leader by its own vote.
+fn is_only_voter(node: u64, log: &Recovered, snapshot: &StateMachine, settings: &RaftSettings) -> bool {
+    let StoredMembershipRecord { at, membership } = snapshot.membership().into();
+    let voters = &log.membership(at.map(|id| id.index)).unwrap_or(&membership).voters;
+    if voters.is_empty() {
+        settings.is_single_master()
+    } else {
+        voters.iter().flatten().all(|it| *it == node)
+    }
 }
 
 /// Elects a single master immediately instead of after an election timeout.

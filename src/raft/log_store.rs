@@ -20,7 +20,7 @@ use super::records::{self, EntryRecord};
 use super::stats::Counters;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::wal::Record;
-use super::wal::recover::{LogError, Recovered, recover};
+use super::wal::recover::{LogError, Recovered};
 use super::wal::writer::{self, Append, Appender, OnDone, Writer};
 use crate::data_dir::DirLock;
 use platformd_base::env;
@@ -83,18 +83,18 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log in `dir`, which must exist, and starts its writer. The writer keeps `lock` open. The
+    /// Opens the log that was recovered from `dir`, and starts its writer. The writer keeps `lock` open. The
     /// returned receiver completes when the writer has closed its files.
     ///
     /// # Errors
-    /// [`LogError`] if the files cannot be used or are corrupt.
+    /// [`LogError`] if the files cannot be used.
     pub(crate) fn open(
         dir: &Path,
+        recovered: Recovered,
         segment_bytes: u64,
         counters: Arc<Counters>,
         lock: Option<DirLock>,
     ) -> Result<(Self, oneshot::Receiver<()>), LogError> {
-        let recovered = recover(dir)?;
         let io_error = |source| LogError::Io { path: dir.to_owned(), source };
         let writer =
             Writer::open(dir, segment_bytes, &recovered, Arc::clone(&counters), lock).map_err(io_error)?;

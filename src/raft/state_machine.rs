@@ -94,6 +94,10 @@ impl StateMachine {
         Ok(machine)
     }
 
+    pub(crate) fn membership(&self) -> &StoredMembership {
+        &self.membership
+    }
+
     pub(crate) fn with_disk(self, disk: DiskSpace) -> Self {
         Self { disk: Some(disk), ..self }
     }

@@ -17,7 +17,7 @@ use super::snapshots::Snapshots;
 use super::state_machine::{PublishedState, StateMachine};
 use super::stats::Counters;
 use super::types::{Entry, LogId, Payload, Proposal, TypeConfig, Vote};
-use super::wal::recover::LogError;
+use super::wal::recover::{LogError, recover};
 use super::wal::segment::{self, SEGMENT_BYTES};
 use platformd_base::env::fs;
 
@@ -32,7 +32,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuil
         fs::create_dir_all(&files).unwrap();
         let snapshots = Snapshots::open(&files, Arc::clone(&counters)).unwrap();
         let machine = StateMachine::open(snapshots, Arc::new(PublishedState::default())).unwrap();
-        let (log, _) = LogStore::open(&log, SEGMENT_BYTES, counters, None).unwrap();
+        let (log, _) = LogStore::open(&log, recover(&log).unwrap(), SEGMENT_BYTES, counters, None).unwrap();
         Ok((dir, log, machine))
     }
 }
@@ -76,13 +76,16 @@ impl LogDir {
 
     fn try_open(&self) -> Result<LogStore, LogError> {
         let counters = Arc::new(Counters::default());
-        LogStore::open(self.path(), self.segment_bytes, counters, None).map(|(log, _)| log)
+        LogStore::open(self.path(), recover(self.path())?, self.segment_bytes, counters, None)
+            .map(|(log, _)| log)
     }
 
     /// Opens the log, runs `work` and closes the log.
     async fn with_log<T>(&self, work: impl AsyncFnOnce(&mut LogStore) -> T) -> T {
         let counters = Arc::new(Counters::default());
-        let (mut log, closed) = LogStore::open(self.path(), self.segment_bytes, counters, None).unwrap();
+        let (mut log, closed) =
+            LogStore::open(self.path(), recover(self.path()).unwrap(), self.segment_bytes, counters, None)
+                .unwrap();
         let output = work(&mut log).await;
         drop(log);
         closed.await.unwrap();
@@ -270,7 +273,14 @@ async fn distinguishes_lost_log_from_new_log() {
     let open = || {
         let data_dir = data_dir::open(dir.path()).unwrap();
         let counters = Arc::new(Counters::default());
-        let (log, closed) = LogStore::open(&data_dir.log, SEGMENT_BYTES, counters, data_dir.lock).unwrap();
+        let (log, closed) = LogStore::open(
+            &data_dir.log,
+            recover(&data_dir.log).unwrap(),
+            SEGMENT_BYTES,
+            counters,
+            data_dir.lock,
+        )
+        .unwrap();
         (log.with_identity(data_dir.identity, &data_dir.log), closed)
     };
     let node = data_dir::open(dir.path()).unwrap().node;

@@ -30,7 +30,7 @@ pub struct Contents {
     pub others: Vec<MasterNode>,
     /// Whether this master has met a cluster that was restored or recovered later.
     pub is_superseded: bool,
-    /// Where the log is corrupt. `state` lacks the entries from there on.
+    /// Where the log is corrupt or cut. `state` lacks the entries from there on.
     pub damage: Option<String>,
 }
 
@@ -114,6 +114,9 @@ fn without_advice(error: LogError) -> String {
             format!("'{}' is corrupt at byte {offset}: {reason}", name(path))
         }
         LogError::Lost { path } => format!("'{}' is empty", name(path)),
+        LogError::Cut { path, expected, found } => {
+            format!("'{}' had {expected} bytes, and only {found} can be read", name(path))
+        }
         LogError::EndLost { path, marker } => format!(
             "the end of the log is lost: '{}' is missing or empty (deleting '{}' accepts the loss)",
             name(path),

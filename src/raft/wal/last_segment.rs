@@ -13,12 +13,7 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
 }
 
 pub(crate) fn write(dir: &Path, number: u64) -> io::Result<()> {
-    match fs::write_atomic(&path(dir), format!("{number:016x}\n").as_bytes()) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-            Ok(())
-        }
-        written => written,
-    }
+    super::unless_full(fs::write_atomic(&path(dir), format!("{number:016x}\n").as_bytes())).map(drop)
 }
 
 pub(crate) fn read(dir: &Path) -> io::Result<Option<u64>> {

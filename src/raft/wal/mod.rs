@@ -9,6 +9,7 @@ pub(super) mod frame;
 mod last_segment;
 pub(super) mod recover;
 pub(super) mod segment;
+mod synced_end;
 pub(super) mod writer;
 
 use std::io;
@@ -52,6 +53,16 @@ pub(super) fn create_after_snapshot(dir: &Path, last: Option<LogIdRecord>, term:
     let mut bytes = segment::MAGIC.to_vec();
     frame::push(&mut bytes, &Record::Header(Header { vote, committed: last, purged: last }));
     fs::write_atomic(&segment::path(dir, 0), &bytes)
+}
+
+/// The files that only reveal damage must not stop a master on a full disk.
+fn unless_full<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 impl Header {

@@ -1,16 +1,17 @@
 //! Reads the log at startup.
 //!
 //! A crash can leave an incomplete record at the end of the last segment, after all synced records. Such a
-//! record is removed. Any other invalid record means lost data, and the master refuses to start.
+//! record is ignored. Any other invalid record means lost data, and the master refuses to start. Nothing here writes.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::synced_end::{self, Position};
 use super::{Header, Record, frame, last_segment, segment};
-use crate::records::EntryRecord;
+use crate::records::{Content, EntryRecord, MembershipRecord};
 use crate::settings::REPLACE_MEMBER;
-use platformd_base::env::fs::{self, OpenOptions};
+use platformd_base::env::fs;
 use platformd_core::state::codec;
 
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +41,14 @@ pub enum LogError {
         advice = REPLACE_MEMBER
     )]
     EndLost { path: PathBuf, marker: PathBuf },
+    #[error(
+        "the end of the log is lost: segment '{}' had {expected} bytes, and only {found} can be read; put an intact \
+         copy back, or run 'platformd recover', which keeps what precedes the loss; if the cluster has other masters, \
+         {advice}",
+        path.display(),
+        advice = REPLACE_MEMBER
+    )]
+    Cut { path: PathBuf, expected: u64, found: u64 },
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +60,35 @@ pub(crate) struct Recovered {
     pub(crate) segments: Vec<(u64, u64)>,
     /// Offset of the next record in the last segment. 0 if the segment needs a new header.
     pub(crate) end: u64,
+    /// Whether an incomplete record follows `end`.
+    pub(crate) is_torn: bool,
+}
+
+impl Recovered {
+    /// The latest membership among the entries after the index `after`.
+    pub(crate) fn membership(&self, after: Option<u64>) -> Option<&MembershipRecord> {
+        let mut entries = self.entries.values().rev().take_while(|entry| Some(entry.index) > after);
+        entries.find_map(|entry| match &entry.content {
+            Content::Membership(membership) => Some(membership),
+            Content::Blank | Content::Commands(_) => None,
+        })
+    }
+
+    /// Fails if records are missing that were on disk, and so may have been acknowledged. An empty log is left to
+    /// [`LogError::Lost`].
+    pub(crate) fn check_synced_end(&self, dir: &Path) -> Result<(), LogError> {
+        let synced =
+            synced_end::read(dir).map_err(|source| LogError::Io { path: synced_end::path(dir), source })?;
+        let last = self.segments.last().filter(|_| self.header != Header::default());
+        match synced.zip(last.map(|(segment, _)| Position { segment: *segment, offset: self.end })) {
+            Some((synced, end)) if end < synced => Err(LogError::Cut {
+                path: segment::path(dir, synced.segment),
+                expected: synced.offset,
+                found: if end.segment == synced.segment { end.offset } else { 0 },
+            }),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Reads all segments in `dir`, which must exist.
@@ -62,12 +100,13 @@ pub(crate) fn recover(dir: &Path) -> Result<Recovered, LogError> {
     Ok(recovered)
 }
 
-/// As [`recover`], but stops at a corrupt record, and also returns that error.
+/// As [`recover`], but stops at a corrupt record or a lost end, and also returns that error.
 pub(crate) fn recover_until_damage(dir: &Path) -> Result<(Recovered, Option<LogError>), LogError> {
     let mut recovered = Recovered::default();
-    let damage = match read_segments(&mut recovered, dir).and_then(|()| check_end(dir, &recovered)) {
+    let read = read_segments(&mut recovered, dir).and_then(|()| check_end(dir, &recovered));
+    let damage = match read.and_then(|()| recovered.check_synced_end(dir)) {
         Ok(()) => None,
-        Err(damage @ LogError::Corrupt { .. }) => Some(damage),
+        Err(damage @ (LogError::Corrupt { .. } | LogError::Cut { .. })) => Some(damage),
         Err(error) => return Err(error),
     };
     check_for_gaps(dir, &recovered)?;
@@ -117,7 +156,8 @@ fn read_segment(recovered: &mut Recovered, path: &Path, is_last: bool) -> Result
         if !is_last || !is_partial_magic(magic) {
             return Err(corrupt(0, "unknown format"));
         }
-        return truncate(recovered, path, 0, bytes.len());
+        (recovered.end, recovered.is_torn) = (0, true);
+        return Ok(());
     }
     loop {
         match frame::next(&bytes, offset) {
@@ -129,7 +169,8 @@ fn read_segment(recovered: &mut Recovered, path: &Path, is_last: bool) -> Result
             }
             frame::Next::End => break,
             frame::Next::Invalid if is_last && !frame::was_synced(&bytes, offset) => {
-                return truncate(recovered, path, offset, bytes.len());
+                recovered.is_torn = true;
+                break;
             }
             frame::Next::Invalid => return Err(corrupt(offset, "checksum does not match")),
         }
@@ -146,19 +187,6 @@ fn end_offset(offset: usize) -> u64 {
 
 fn is_partial_magic(magic: &[u8]) -> bool {
     magic.iter().zip(segment::MAGIC).all(|(byte, expected)| *byte == 0 || byte == expected)
-}
-
-/// Replaces all bytes from `offset` on by zeros, so that no old bytes follow later records.
-fn truncate(recovered: &mut Recovered, path: &Path, offset: usize, len: usize) -> Result<(), LogError> {
-    let overwrite = || -> io::Result<()> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
-        file.set_len(offset as u64)?;
-        file.set_len(len as u64)?;
-        file.sync_all()
-    };
-    overwrite().map_err(|source| LogError::Io { path: path.into(), source })?;
-    recovered.end = end_offset(offset);
-    Ok(())
 }
 
 fn apply_record(recovered: &mut Recovered, record: Record) {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::recover::Recovered;
 use super::segment::{self, Preallocation};
+use super::synced_end::{Position, SyncedEnd};
 use super::{Header, Record, frame, last_segment};
 use crate::data_dir::DirLock;
 use crate::stats::Counters;
@@ -85,6 +86,7 @@ pub(crate) struct Writer {
     offset: u64,
     /// Bytes of `file` that are on disk.
     synced: u64,
+    synced_end: SyncedEnd,
     header: Header,
     /// Number and highest entry index of each segment. The last one is `file`.
     segments: VecDeque<(u64, u64)>,
@@ -113,12 +115,20 @@ impl Writer {
                 segment::create(dir, 0)?
             }
         };
+        if recovered.is_torn {
+            // Zeros replace the torn record, so that no old bytes follow later records.
+            let len = file.metadata()?.len();
+            file.set_len(recovered.end)?;
+            file.set_len(len)?;
+            file.sync_all()?;
+        }
         let mut writer = Self {
             dir: dir.to_owned(),
             segment_bytes,
             file,
             offset: recovered.end,
             synced: 0,
+            synced_end: SyncedEnd::open(dir)?,
             header: recovered.header,
             segments,
             next_segment: Preallocation::default(),
@@ -130,7 +140,8 @@ impl Writer {
         }
         // The recovered records may be only in the page cache.
         writer.file.sync_all()?;
-        writer.synced = writer.offset;
+        writer.mark_synced()?;
+        writer.synced_end.sync()?;
         let last = writer.segments.back().map_or(0, |(number, _)| *number);
         // The loss of the first segment leaves an empty log, which the identity file reveals.
         if last > 0 && last_segment::read(dir)? != Some(last) {
@@ -193,7 +204,7 @@ impl Writer {
         self.segments.push_back((number, 0));
         self.write_header()?;
         self.file.sync_data()?;
-        self.synced = self.offset;
+        self.mark_synced()?;
         last_segment::write(&self.dir, number)?;
         self.reserve();
         Ok(())
@@ -205,9 +216,14 @@ impl Writer {
         }
         let started = Instant::now();
         self.file.sync_data()?;
-        self.synced = self.offset;
         self.counters.record_fsync(started.elapsed());
-        Ok(())
+        self.mark_synced()
+    }
+
+    fn mark_synced(&mut self) -> io::Result<()> {
+        self.synced = self.offset;
+        let segment = self.segments.back().map_or(0, |(number, _)| *number);
+        self.synced_end.write(Position { segment, offset: self.offset })
     }
 
     /// Deletes segments without entries after `purged`.

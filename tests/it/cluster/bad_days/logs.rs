@@ -140,7 +140,7 @@ fn status_lists_a_follower_whose_disk_hangs() {
 }
 
 #[test]
-fn single_master_that_lost_the_end_of_its_log_turns_the_brake_on() {
+fn single_master_that_lost_the_end_of_its_log_refuses_to_start_or_turns_the_brake_on() {
     let mut cluster = Cluster::start(1, 1, "process");
     let api = cluster.http[0].clone();
     put_key(&api, "first", "1");
@@ -151,6 +151,13 @@ fn single_master_that_lost_the_end_of_its_log_turns_the_brake_on() {
     cluster.running("/lost", 1);
     cluster.masters[0] = None;
     cut(&segment(&cluster, 0), bytes);
+    cluster.start_master(0);
+    let master = cluster.masters[0].as_mut().unwrap();
+    assert_eq!(master.wait().code(), Some(3));
+    assert!(master.text().contains("the end of the log is lost"), "{}", master.text());
+
+    // As when the whole disk was set back: only an agent knows better.
+    fs::remove_file(segment(&cluster, 0).with_file_name("synced-end")).unwrap();
     cluster.start_master(0);
     let differs = problem(&cluster, "app_differs");
     assert_eq!(differs["message"], "is not in the restored state; the release stops 1 task");
