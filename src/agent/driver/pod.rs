@@ -138,7 +138,8 @@ impl PodDriver {
 /// The launch of one container. Unless the pod uses the host's network, the first Docker container owns the network and
 /// publishes the ports, and later ones join it.
 fn container_launch(pod: &TaskLaunch, container: &PodContainer, started: &[TaskHandle]) -> TaskLaunch {
-    let mut launch = TaskLaunch { task: container.task(), ..container.launch.clone() };
+    let mut launch =
+        TaskLaunch { task: container.task(), kill_grace: pod.kill_grace, ..container.launch.clone() };
     if let Some(docker) = launch.container.as_mut().filter(|docker| !docker.host_network) {
         if let Some(owner) = started.iter().find_map(|container| container.container.as_ref()) {
             docker.network = Some(format!("container:{owner}"));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use platformd::testkit::image::TestImage;
+use platformd::testkit::image::{TestImage, docker};
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, apply, eventually, get, http};
@@ -69,6 +69,22 @@ fn gives_programs_below_shell_of_cmd_term_and_time_in_apps_pods_and_jobs() {
     send(&cluster, "POST", &format!("/v1/jobs/job/runs/{}/actions/stop", run["id"].as_str().unwrap()), "");
     wait_until_all_are_removed(&cluster);
     assert_eq!(names.map(|name| fs::read_to_string(dir.join(name)).unwrap()), ["started\nfinished\n"; 4]);
+}
+
+/// The engine applies `StopTimeout` when it shuts down, without the agent.
+#[test]
+fn tells_the_engine_the_grace_period_for_a_reboot() {
+    let Some(image) = TestImage::with_instructions("stop-timeout", &[]) else { return };
+    let cluster = Cluster::start(1, 1, "docker");
+    shared_dir(&cluster);
+    for (id, grace, expected) in [("/slow", 600, "600"), ("/quick", 3, "10")] {
+        let mut app = an_app(&cluster, &image);
+        (app["cmd"], app["taskKillGracePeriodSeconds"]) = (json!("exec sleep 1000"), json!(grace));
+        apply(&cluster.http[0], id, &app);
+        let container = format!("pd-{}", cluster.running(id, 1)[0]["id"].as_str().unwrap());
+        let timeout = docker(&["inspect", "--format", "{{json .Config.StopTimeout}}", &container]).unwrap();
+        assert_eq!(timeout.trim(), expected);
+    }
 }
 
 #[test]

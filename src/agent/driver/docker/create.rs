@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::time::Duration;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountType, PortBinding as EngineBinding, PortMap,
@@ -16,6 +17,8 @@ use platformd_core::domain::{LaunchContainer, PortBinding, PortProtocol, Process
 pub(crate) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
 /// Marathon sets this label too.
 const LABEL_MESOS: &str = "MESOS_TASK_ID";
+/// What the engine gives a container by default when it shuts down, as at a reboot. The agent has no part in that stop.
+const ENGINE_GRACE: Duration = Duration::from_secs(10);
 const SHELL: &str = "/bin/sh";
 /// Runs the `cmd` of an app, and passes a stop on to everything that it has started.
 const SUPERVISOR: &str = include_str!("supervisor.sh");
@@ -44,6 +47,7 @@ pub(super) fn create_request(
         cmd,
         env: Some(environment(launch)),
         labels: Some(labels(launch, settings)),
+        stop_timeout: i64::try_from(launch.kill_grace.max(ENGINE_GRACE).as_millis().div_ceil(1000)).ok(),
         tty: Some(container.tty),
         user: launch.user.clone(),
         ..ContainerCreateBody::default()
@@ -205,7 +209,6 @@ fn port_map(ports: &[PortBinding], settings: &DockerSettings) -> PortMap {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::time::Duration;
 
     use super::*;
     use crate::driver::docker::Allow;
