@@ -5,7 +5,8 @@ use std::time::Duration;
 use platformd::api_types::recoveries::RecoveryRequest;
 use platformd::api_types::volume_backups::BackupOverview;
 use platformd::domain::{
-    AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, VolumeAction, VolumeContent, VolumeStatus,
+    AgentConditions, AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, VolumeAction,
+    VolumeContent, VolumeStatus,
 };
 use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
 use platformd::planner::volume_backups::backup_context;
@@ -344,5 +345,29 @@ fn recovered_volume_inherits_what_is_known_about_the_repository() {
         assert!(!cluster.state.volume_backups.records.contains(&old));
         pass_hours(&mut cluster, 26, None);
         assert!(!backup_context(&cluster.state, &new, cluster.now()).is_recovered);
+    }
+}
+
+#[test]
+fn working_apps_do_not_stop_for_an_agent_that_has_lost_its_room_during_the_download() {
+    for (apps, target) in both_kinds().into_iter().flat_map(|apps| [(apps.clone(), "a1"), (apps, "a2")]) {
+        for is_full in [true, false] {
+            let (mut cluster, volume) = running(&apps);
+            let row = Recovery { agent: AgentId::new(target), ..plan(&cluster, &volume) };
+            assert!(accepts(&mut cluster, RecoveryChange::Start(Box::new(row.clone()))));
+            let disk_pressure = is_full.then(|| "its disk is full".to_owned());
+            let conditions = AgentConditions { disk_pressure, runtime_unavailable: None };
+            cluster.record(vec![Command::SetAgentConditions { agent: row.agent.clone(), conditions }]);
+            let present = (target == "a1").then_some(&volume.instance);
+            report(&mut cluster, target, &present.into_iter().chain([&row.volume]).collect::<Vec<_>>());
+            let step = next_step(&cluster.state, &row, cluster.now());
+            if is_full {
+                assert_eq!(drive(&mut cluster), None, "{step:?}");
+                assert!(failure(&cluster, &row).contains("takes no new tasks"));
+                assert_eq!(hosts(&cluster), vec!["a1"; apps.len()]);
+            } else {
+                assert_eq!(step, RecoveryStep::Record(RecoveryChange::Stop(row.volume)));
+            }
+        }
     }
 }

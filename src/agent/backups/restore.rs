@@ -10,10 +10,10 @@ use rustix::fs::FallocateFlags;
 
 use super::restic::{Call, Restic, Snapshot};
 use crate::driver::task_dir::{self, PRIVATE, walk};
-use crate::driver::volume_archive::{FREE_BYTES_MIN, SET_ID_BITS};
+use crate::driver::volume_archive::SET_ID_BITS;
 use platformd_base::env;
 use platformd_base::env::fs::{free_bytes, sync_dir};
-use platformd_core::domain::{AppId, VOLUME_PATHS_MAX, format_size};
+use platformd_core::domain::{AppId, VOLUME_PATHS_MAX, VOLUME_RESERVE_BYTES, format_size};
 
 /// Beside the volumes, the directory of an unfinished restore.
 pub(super) const STAGING: &str = ".restore";
@@ -56,9 +56,9 @@ pub(super) async fn run(
         let free = created
             .and_then(|()| free_bytes(parent))
             .map_err(|error| format!("cannot create {target}: {error}"))?;
-        if needed.saturating_add(FREE_BYTES_MIN) > free {
+        if needed.saturating_add(VOLUME_RESERVE_BYTES) > free {
             let (needed, free) = (format_size(needed), format_size(free));
-            return Err(format!("the backup has {needed}, and the disk {free} free; choose another agent"));
+            return Err(no_room(&format!("the backup has {needed}, and the disk {free} free")));
         }
         // Without a lock, it works beside a backup, and after one that has left its lock behind.
         let mut arguments = vec!["restore", "--no-lock", "--verify", "--target", target, &backup.id];
@@ -67,8 +67,9 @@ pub(super) async fn run(
         arguments.extend(writes_holes.then_some("--sparse"));
         tokio::select! {
             result = restic.run(&arguments, Call::default()) => result?,
-            () = wait_until_full(parent) => return Err("the disk has become full; choose another agent".to_owned()),
+            error = wait_until_full(parent) => return Err(error),
         }
+        check_reserve(parent)?;
         if let Some(lacking) = only.iter().find(|name| !staging.join(name).is_dir()) {
             return Err(format!("the backup has no directory '{lacking}'; choose another with --backup"));
         }
@@ -84,9 +85,22 @@ pub(super) async fn run(
     restored
 }
 
-/// The space that sparse files need is an estimate.
-async fn wait_until_full(dir: &Path) {
-    while !free_bytes(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+fn no_room(problem: &str) -> String {
+    let reserve = format_size(VOLUME_RESERVE_BYTES);
+    format!("{problem}, but {reserve} must remain to start tasks; free some space, or choose another agent")
+}
+
+fn check_reserve(dir: &Path) -> Result<(), String> {
+    let is_full = free_bytes(dir).is_ok_and(|free| free < VOLUME_RESERVE_BYTES);
+    if is_full { Err(no_room("the disk has become full")) } else { Ok(()) }
+}
+
+/// The space that sparse files and many small ones need is an estimate, and tasks write meanwhile.
+async fn wait_until_full(dir: &Path) -> String {
+    loop {
+        if let Err(error) = check_reserve(dir) {
+            return error;
+        }
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
     }
 }

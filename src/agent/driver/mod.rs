@@ -15,6 +15,8 @@ pub mod docker;
 mod download;
 #[cfg(any(test, feature = "testkit", feature = "sim"))]
 pub mod fake;
+#[cfg(not(feature = "sim"))]
+mod gzip;
 pub mod image_store;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod kept_output;
@@ -43,6 +45,8 @@ mod rotation;
 mod secret_archive;
 #[cfg(not(feature = "sim"))]
 mod secrets;
+#[cfg(not(feature = "sim"))]
+mod tar_format;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod task_dir;
 #[cfg(not(feature = "sim"))]

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read as _};
+use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use flate2::read::GzDecoder;
 use tar::{Archive, EntryType};
 
+use super::gzip::GzipReader;
+use super::tar_format;
 use platformd_core::domain::container::seed::{STORED_TREE_BYTES_MAX, STORED_TREE_ENTRIES_MAX};
 
 /// Largest archive after decompression. Each entry takes at least 512 bytes, so this also limits their number.
@@ -56,7 +57,7 @@ pub(super) fn unpack_stored(archive: &Path, tree: &Path) -> io::Result<()> {
 
 fn invalid() -> io::Error {
     io::Error::other(format!(
-        "the secret must be a tar.gz of one file or directory, with at most {} MiB and without links; create it with \
+        "the secret must be a tar.gz of one file or directory, with at most {} MiB and without links or sparse files; create it with \
          'tar -czh NAME'",
         UNPACKED_BYTES_MAX >> 20
     ))
@@ -69,10 +70,11 @@ fn write_entries(
     bytes_max: u64,
     mut links: Option<&mut Vec<(PathBuf, PathBuf)>>,
 ) -> io::Result<PathBuf> {
-    let mut archive = Archive::new(GzDecoder::new(file).take(bytes_max));
+    let mut archive = Archive::new(GzipReader::new(BufReader::new(file)).take(bytes_max));
     let mut tops: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
+        tar_format::expect_plain(&mut entry)?;
         let name: PathBuf = entry.path()?.components().filter(|part| *part != Component::CurDir).collect();
         if !name.components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(invalid());
@@ -101,7 +103,9 @@ fn write_entries(
             _ => return Err(invalid()),
         }
     }
-    let is_whole = archive.into_inner().limit() > 0;
+    let mut rest = archive.into_inner();
+    let is_whole = rest.limit() > 0;
+    tar_format::read_end(rest.get_mut())?;
     tops.pop_first().filter(|_| is_whole && tops.is_empty()).ok_or_else(invalid)
 }
 
@@ -129,6 +133,23 @@ mod tests {
         }
         builder.into_inner()?.finish()?;
         unpack(&path)
+    }
+
+    #[test]
+    fn unpacks_the_whole_archive_or_nothing() {
+        for (script, is_valid) in [
+            ("tar -c top | head -c 1536 | gzip; tar -c top | tail -c +1537 | gzip", true),
+            ("tar -cz top; tar -cz top", false),
+            ("tar -cz top | head -c -8; printf 12345678", false),
+            ("truncate -s 1M top/holes; tar --sparse --format=posix -cz top", false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let script = format!("mkdir top; echo 1 >top/a; echo 2 >top/b; ({script}) >0");
+            let made = std::process::Command::new("sh").args(["-ec", &script]).current_dir(&dir).status();
+            assert!(made.unwrap().success());
+            let files = unpack(&dir.path().join("0")).map(|top| fs::read_dir(top).unwrap().count());
+            assert_eq!(files.ok(), is_valid.then_some(2), "{script}");
+        }
     }
 
     #[test]

@@ -3,22 +3,23 @@
 //! An archive has one directory per volume, named like its `containerPath`. Owners are numbers. An import also reads
 //! gzip, and archives with the content of one directory.
 
-mod gzip;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
+use super::gzip;
+use super::tar_format::{self, SparseFile, incomplete, invalid};
 use super::task_dir::{self, PRIVATE, walk};
 use super::volume_attributes::{self, Attributes};
 use platformd_base::env::fs::{free_bytes, sync_dir};
 use platformd_core::domain::validate::project::{DIRECTORY_RULE, is_directory_name};
-use platformd_core::domain::{VOLUME_PATHS_MAX, format_size};
+use platformd_core::domain::{VOLUME_PATHS_MAX, VOLUME_RESERVE_BYTES, format_size};
 
 /// Beside the volumes, the directory of an unfinished import.
 pub(crate) const STAGING: &str = ".import";
@@ -28,12 +29,6 @@ const HEADER_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum memory for the directories of an archive, whose modes are set at the end.
 const DIRECTORY_BYTES_MAX: usize = 256 << 20;
-
-/// Maximum size of what follows the last entry of a packed archive.
-const PADDING_BYTES_MAX: u64 = 64 << 20;
-
-/// An import leaves this much of the disk free.
-pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// An archive must not bring programs that run as their owner.
 pub(crate) const SET_ID_BITS: u32 = 0o6000;
@@ -173,13 +168,7 @@ fn decompress_and_unpack(root: &Path, mut input: impl Read, layout: Layout) -> i
     if start != gzip::MAGIC {
         return unpack(root, &mut input, layout);
     }
-    let mut input = gzip::GzipReader::new(BufReader::new(input));
-    unpack(root, &mut input, layout)?;
-    // The checksum comes after the last entry.
-    if io::copy(&mut input.take(PADDING_BYTES_MAX), &mut io::sink())? == PADDING_BYTES_MAX {
-        return Err(invalid("other data follows the end of the archive; create it again"));
-    }
-    Ok(())
+    unpack(root, &mut gzip::GzipReader::new(BufReader::new(input)), layout)
 }
 
 /// Fails at the end of the input, which a reader of a complete archive never reaches.
@@ -227,8 +216,10 @@ fn unpack(root: &Path, input: &mut dyn Read, layout: Layout) -> io::Result<()> {
         })?;
         bytes_left.set(u64::MAX);
         let name = entry.path()?.into_owned();
+        let sparse = tar_format::examine(&mut entry).map_err(|error| at(&name, &error))?;
+        let name = sparse.as_ref().map_or(name, |it| it.name.clone());
         if let Some(directory) =
-            unpack_entry(root, &name, &mut entry, layout).map_err(|error| at(&name, &error))?
+            unpack_entry(root, &name, &mut entry, sparse, layout).map_err(|error| at(&name, &error))?
         {
             directory_bytes += size_of::<Directory>() + directory.path.as_os_str().len();
             directory_bytes +=
@@ -240,6 +231,7 @@ fn unpack(root: &Path, input: &mut dyn Read, layout: Layout) -> io::Result<()> {
         }
         bytes_left.set(HEADER_BYTES_MAX);
     }
+    tar_format::read_end(archive.into_inner().input)?;
     if layout == Layout::Directory {
         check_content(root, &directories)?;
     } else if !(1..=VOLUME_PATHS_MAX).contains(&fs::read_dir(root)?.count()) {
@@ -278,6 +270,7 @@ fn unpack_entry(
     root: &Path,
     name: &Path,
     entry: &mut Entry<'_, impl Read>,
+    sparse: Option<SparseFile>,
     layout: Layout,
 ) -> io::Result<Option<Directory>> {
     let (kind, path) = (entry.header().entry_type(), resolve(root, name)?);
@@ -288,8 +281,7 @@ fn unpack_entry(
             fs::create_dir_all(&path)?;
             let attributes = volume_attributes::of_entry(entry)?;
             let header = entry.header();
-            let id = |id: u64| u32::try_from(id).map_err(|_| invalid("the id of its owner is too large"));
-            let owner = (id(header.uid()?)?, id(header.gid()?)?);
+            let owner = owner(header)?;
             return Ok(Some(Directory { path, mode: header.mode()? & 0o7777, owner, attributes }));
         }
         // Tasks get what is at the top, so a link there would give them a directory of the host.
@@ -304,7 +296,7 @@ fn unpack_entry(
     }
     // The size of a sparse file includes its holes.
     let bytes = if kind == EntryType::GNUSparse { entry.header().entry_size()? } else { entry.size() };
-    let (needed, free) = (bytes.saturating_add(FREE_BYTES_MIN), free_bytes(root)?);
+    let (needed, free) = (bytes.saturating_add(VOLUME_RESERVE_BYTES), free_bytes(root)?);
     if needed > free {
         let (needed, free) = (format_size(needed), format_size(free));
         let text = format!(
@@ -313,8 +305,30 @@ fn unpack_entry(
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     let attributes = volume_attributes::of_entry(entry)?;
-    entry.unpack_in(root)?;
+    match sparse {
+        Some(sparse) => unpack_sparse(&path, &sparse, entry)?,
+        None => drop(entry.unpack_in(root)?),
+    }
     volume_attributes::write(&path, &attributes).map(|()| None)
+}
+
+fn unpack_sparse(path: &Path, sparse: &SparseFile, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+    fs::create_dir_all(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
+    let file = File::create_new(path)?;
+    sparse.write(entry, &file)?;
+    let header = entry.header();
+    if rustix::process::geteuid().is_root() {
+        let (user, group) = owner(header)?;
+        lchown(path, Some(user), Some(group))?;
+    }
+    file.set_permissions(Permissions::from_mode(header.mode()? & 0o7777 & !SET_ID_BITS))?;
+    let modified = header.mtime().ok().and_then(|it| UNIX_EPOCH.checked_add(Duration::from_secs(it)));
+    modified.map_or(Ok(()), |time| file.set_modified(time))
+}
+
+fn owner(header: &Header) -> io::Result<(u32, u32)> {
+    let id = |id: u64| u32::try_from(id).map_err(|_| invalid("the id of its owner is too large"));
+    Ok((id(header.uid()?)?, id(header.gid()?)?))
 }
 
 /// The path of an entry below `root`. Refuses names that leave it or pass through a link.
@@ -331,14 +345,6 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
         }
     }
     Ok(path)
-}
-
-fn incomplete() -> io::Error {
-    invalid("the archive is incomplete; create or copy it again")
-}
-
-fn invalid(text: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 /// Names the entry, and the first cause of the error.

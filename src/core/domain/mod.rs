@@ -153,8 +153,8 @@ pub use service_resources::PLACEHOLDER_CPUS;
 pub use setting::{AcmeSettings, BackupSettings, Setting, parse_networks};
 pub use stored_image::{Blob, Digest, StoredImageName};
 pub use stored_volume::{
-    AGENT_VOLUMES_MAX, ProjectDirectories, Retention, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION,
-    VolumeAction, VolumeContent, VolumeStatus, format_size,
+    AGENT_VOLUMES_MAX, ENGINE_FREE_BYTES_MIN, ProjectDirectories, Retention, StoredVolume, VOLUME_PATHS_MAX,
+    VOLUME_RESERVE_BYTES, VOLUME_RETENTION, VolumeAction, VolumeContent, VolumeStatus, format_size,
 };
 pub use task::{Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus, UpdateId};
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp, parse_duration};

@@ -16,6 +16,12 @@ pub const AGENT_VOLUMES_MAX: usize = 4096;
 /// Maximum number of directories that are reported for one volume.
 pub const VOLUME_PATHS_MAX: usize = 32;
 
+/// With less free space on Docker's disk, an agent takes no new tasks.
+pub const ENGINE_FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// What a restored, imported or moved volume leaves free. Docker usually shares the disk, and the apps must still start.
+pub const VOLUME_RESERVE_BYTES: u64 = ENGINE_FREE_BYTES_MIN + (64 << 20);
+
 /// Source: `NAME_MAX` of Linux.
 const FILE_NAME_BYTES_MAX: usize = 255;
 

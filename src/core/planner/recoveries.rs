@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::domain::{AppId, InstanceId, Timestamp};
-use crate::state::{ClusterState, Recovery, RecoveryChange, RecoveryPhase};
+use crate::scheduler::check_move_target;
+use crate::state::{ClusterState, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase};
 
 /// Longest wait for the tasks of the replaced volume to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -29,14 +30,15 @@ pub fn next_step(state: &ClusterState, row: &Recovery, now: Timestamp) -> Recove
     };
     let replaced = state.replaced_volume(row);
     if row.phase == RecoveryPhase::Downloading {
-        let backups = replaced.and_then(|it| state.volume_backups.of_volume(&it.instance));
+        let backups = replaced.as_ref().and_then(|it| state.volume_backups.of_volume(&it.instance));
         // The apps would be down until that backup has ended.
         let is_backed_up =
             backups.is_some_and(|it| it.running.is_some()) && row.backup.is_some() && !row.was_absent;
         return match check_directories(state, row, &content.paths) {
             Err(reason) => fail(reason),
             Ok(()) if is_backed_up => RecoveryStep::Wait,
-            Ok(()) => RecoveryStep::Record(RecoveryChange::Stop(row.volume.clone())),
+            Ok(()) => check_start(state, row, replaced.as_ref())
+                .map_or_else(fail, |()| RecoveryStep::Record(RecoveryChange::Stop(row.volume.clone()))),
         };
     }
     if !state.is_replaced_unused(row) {
@@ -58,6 +60,23 @@ pub fn next_step(state: &ClusterState, row: &Recovery, now: Timestamp) -> Recove
         }
     }
     RecoveryStep::Record(RecoveryChange::Switch(row.volume.clone()))
+}
+
+/// A download can take hours, so the agent is judged again before working apps stop.
+fn check_start(
+    state: &ClusterState,
+    row: &Recovery,
+    replaced: Option<&PersistentVolume>,
+) -> Result<(), String> {
+    let working = replaced.filter(|it| it.has_task && !row.was_absent);
+    let Some((working, agent)) = working.zip(state.agents.get(&row.agent)) else { return Ok(()) };
+    if working.agent != row.agent {
+        check_move_target(state, working, agent).map(drop)
+    } else if agent.can_run_tasks() {
+        Ok(())
+    } else {
+        Err(format!("agent {} takes no new tasks; 'platformd agents list' shows why", agent.info.hostname))
+    }
 }
 
 /// Apps that find none of their directories in the backup would start without the data.

@@ -11,7 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{AgentClient, AgentError};
 use platformd_base::env::random_uuid;
-use platformd_core::domain::{AgentId, AgentInfo, InstanceId, VolumeFailure, format_size};
+use platformd_core::domain::{
+    AgentId, AgentInfo, InstanceId, VOLUME_RESERVE_BYTES, VolumeFailure, format_size,
+};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobOutput, VolumeJobState};
 use platformd_core::state::{VolumeMove, codec};
 
@@ -26,9 +28,6 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
 
 const SPACE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-
-/// What a move leaves free on the target's disk.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// For an output that does not belong to the kind of the job.
 pub fn unexpected_output() -> VolumeFailure {
@@ -145,9 +144,12 @@ impl AgentClient {
         let (VolumeJobOutput::Measured(bytes), VolumeJobOutput::Probed(target)) = outputs else {
             return Err(unexpected_output().message);
         };
-        if bytes.saturating_add(FREE_BYTES_MIN) > target.free_bytes {
+        if bytes.saturating_add(VOLUME_RESERVE_BYTES) > target.free_bytes {
             let (needed, free) = (format_size(bytes), format_size(target.free_bytes));
-            return Err(format!("the volume has {needed}, and the target's disk only {free} free"));
+            let reserve = format_size(VOLUME_RESERVE_BYTES);
+            return Err(format!(
+                "the volume has {needed}, and the target's disk only {free} free, of which {reserve} must remain"
+            ));
         }
         Ok(bytes)
     }

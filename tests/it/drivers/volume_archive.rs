@@ -166,3 +166,82 @@ fn refuses_a_directory_that_is_cut_damaged_empty_or_too_large() {
     huge.set_cksum();
     refuses("db", huge.as_bytes(), "too little free space");
 }
+
+#[test]
+fn imports_sparse_files_whole_or_refuses_them() {
+    let (from, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let long = format!("base/{}", "n".repeat(120));
+    let script = format!(
+        "mkdir base; truncate -s 8M holes {long}; ln {long} link; echo after >z
+         for at in $(seq 1 70); do echo $at | dd of={long} bs=64K seek=$at conv=notrunc status=none; done
+         printf end >>{long}; chmod 4640 {long}; touch -d 2020-02-02 {long}"
+    );
+    output_of(from.path(), &script);
+    if rustix::process::geteuid().is_root() {
+        chown(from.path().join(&long), Some(999), Some(998)).unwrap();
+    }
+    for (at, script) in
+        ["tar -Sc .", "tar -S --format=posix -c .", "tar -S --format=posix -cz ."].iter().enumerate()
+    {
+        let to = volumes.path().join(at.to_string());
+        import_directory(&to, "db", output_of(from.path(), script).as_slice()).unwrap();
+        output_of(from.path(), &format!("diff -r . {}/db", to.display()));
+        let [source, copy] = [from.path(), &to.join("db")].map(|dir| dir.join(&long).metadata().unwrap());
+        let describe = |it: &fs::Metadata| (it.uid(), it.gid(), it.mtime(), it.nlink());
+        assert_eq!((describe(&copy), copy.mode() & 0o7777), (describe(&source), 0o640), "{script}");
+        assert!(copy.blocks() * 512 < copy.len() / 2, "{script}");
+    }
+    for version in ["0.0", "0.1"] {
+        let archive =
+            output_of(from.path(), &format!("tar -S --format=posix --sparse-version={version} -c ."));
+        let error = import_directory(&volumes.path().join("new"), "db", archive.as_slice()).unwrap_err();
+        assert!(error.to_string().contains("this kind of sparse file cannot be read"), "{error}");
+    }
+}
+
+/// A sparse file of 8 bytes.
+fn sparse_archive(name: &str, map: &str, data: &str) -> Vec<u8> {
+    let mut builder = Builder::new(Vec::new());
+    let records = [("major", "1"), ("minor", "0"), ("name", name), ("realsize", "8")];
+    let records = records.map(|(key, value)| (format!("GNU.sparse.{key}"), value));
+    builder
+        .append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), value.as_bytes())))
+        .unwrap();
+    let (content, mut header) = (format!("{map:\0<512}{data}"), Header::new_ustar());
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(content.len() as u64);
+    builder.append_data(&mut header, "data/GNUSparseFile.0/file", content.as_bytes()).unwrap();
+    builder.into_inner().unwrap()
+}
+
+#[test]
+fn refuses_what_it_cannot_read_whole() {
+    let (from, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (to, tar) = (volumes.path().join("new"), |script| output_of(from.path(), script));
+    tar("mkdir data other odd; echo 1 >data/a; echo 2 >other/b");
+    fs::write(from.path().join(format!("odd/{}\nx", "n".repeat(120))), "").unwrap();
+    let mut zeroed = tar("tar -c data other");
+    zeroed[1536..2048].fill(0);
+    for (archive, expected) in [
+        (tar("tar -c data; tar -c other"), "other data follows"),
+        (tar("tar -cz data; tar -cz other"), "other data follows"),
+        (zeroed, "other data follows"),
+        (tar("tar --format=posix -c odd"), "its name cannot be read"),
+        (sparse_archive("data/../../file", "1\n2\n2\n", "ab"), "without '..'"),
+        (sparse_archive("data/file", "1\n7\n2\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "2\n2\n1\n2\n1\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "1\n2\n3\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "1\n2\n1\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "2\n2\n2\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "1\n18446744073709551615\n2\n", "ab"), "map of its holes"),
+        (sparse_archive("data/file", "99999999999\n", "ab"), "too many holes"),
+    ] {
+        let error = import(&to, archive.as_slice()).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error} instead of {expected}");
+        assert_eq!(fs::read_dir(&volumes).unwrap().count(), 0, "{error}");
+    }
+    import(&to, sparse_archive("data/file", "1\n2\n2\n", "ab").as_slice()).unwrap();
+    assert_eq!(fs::read(to.join("data/file")).unwrap(), b"\0\0ab\0\0\0\0");
+}

@@ -16,6 +16,7 @@ use tar::{Archive, EntryType};
 use super::DockerDriver;
 use super::engine::{CallError, within};
 use super::image_mounts::{DataDirectory, volume_mount};
+use crate::driver::tar_format;
 use platformd_base::env;
 use platformd_core::domain::TaskLaunch;
 
@@ -173,12 +174,13 @@ fn unpack(archive: &Path, dir: &Path, keeps_owners: bool) -> io::Result<()> {
     archive.set_preserve_ownerships(keeps_owners);
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let kind = entry.header().entry_type();
-        if matches!(kind, EntryType::Regular | EntryType::Directory | EntryType::Symlink | EntryType::Link) {
+        tar_format::expect_plain(&mut entry)?;
+        if !matches!(entry.header().entry_type(), EntryType::Char | EntryType::Block | EntryType::Fifo) {
             entry.unpack_in(dir)?;
         }
     }
-    Ok(())
+    // The engine has sent its status before the first file, so an error only ends the archive early.
+    if tar_format::read_end(archive.into_inner())? { Ok(()) } else { Err(tar_format::incomplete()) }
 }
 
 /// Moves the content of the one directory in `unpacked` to `dir`, and gives `dir` its owner and mode.
@@ -200,4 +202,20 @@ fn move_content(unpacked: &Path, dir: &Path, keeps_owners: bool) -> io::Result<(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_an_archive_that_ends_between_two_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let whole = super::super::archive::of_empty_files(&["a".into(), "b".into()]).unwrap();
+        let archive = dir.path().join("archive");
+        for (length, is_valid) in [(512, false), (whole.len(), true)] {
+            fs::write(&archive, &whole[..length]).unwrap();
+            assert_eq!(unpack(&archive, dir.path(), false).is_ok(), is_valid, "{length}");
+        }
+    }
 }

@@ -24,10 +24,8 @@ use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, ImageVolum
 use platformd_base::env;
 use platformd_core::domain::image::{ImageDetails, UNUSED_IMAGES_MAX, is_image_digest};
 use platformd_core::domain::stored_image::is_in_cluster_registry;
-use platformd_core::domain::{ImageName, PullProgress, TaskLaunch, UnusedImage};
+use platformd_core::domain::{ENGINE_FREE_BYTES_MIN, ImageName, PullProgress, TaskLaunch, UnusedImage};
 
-/// Below this free space on the engine's disk, the agent reports disk pressure.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Interval at which unused images are listed, unless a container was removed.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// Time until the agent tries again to delete an image that it had to keep. Registries limit requests.
@@ -94,7 +92,8 @@ impl Images {
     async fn needs_space(&self) -> bool {
         let is_full = |disk: Disk| {
             let (used, free) = (u128::from(disk.used_bytes), u128::from(disk.free_bytes));
-            used * 100 >= (used + free) * u128::from(self.gc_percent) || disk.free_bytes < FREE_BYTES_MIN
+            used * 100 >= (used + free) * u128::from(self.gc_percent)
+                || disk.free_bytes < ENGINE_FREE_BYTES_MIN
         };
         self.gc_percent < 100 && self.disk().await.is_some_and(is_full)
     }
@@ -298,9 +297,9 @@ impl ImageStore for Images {
 
     fn check_disk(&self) -> BoxFuture<'_, Option<String>> {
         async move {
-            let disk = self.disk().await.filter(|disk| disk.free_bytes < FREE_BYTES_MIN)?;
+            let disk = self.disk().await.filter(|disk| disk.free_bytes < ENGINE_FREE_BYTES_MIN)?;
             // Omits the exact amount, since every change of this text is recorded in the cluster state.
-            let (mib, path) = (FREE_BYTES_MIN >> 20, disk.root_dir.display());
+            let (mib, path) = (ENGINE_FREE_BYTES_MIN >> 20, disk.root_dir.display());
             Some(format!("disk pressure: less than {mib} MiB free on Docker's disk at {path}"))
         }
         .boxed()

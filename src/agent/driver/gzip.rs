@@ -4,6 +4,8 @@ use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
+use super::tar_format::{incomplete, invalid};
+
 pub(super) const MAGIC: &[u8] = b"\x1f\x8b";
 
 /// Unlike `MultiGzDecoder`, it accepts the padding that the tar of macOS writes to a pipe.
@@ -21,8 +23,8 @@ impl<R: BufRead> Read for GzipReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while let Some(member) = &mut self.member {
             let count = member.read(buffer).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => super::incomplete(),
-                _ => super::invalid(&format!("the archive is damaged ({error}); create or copy it again")),
+                io::ErrorKind::UnexpectedEof => incomplete(),
+                _ => invalid(&format!("the archive is damaged ({error}); create or copy it again")),
             })?;
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
