@@ -124,7 +124,7 @@ impl BackupRun<'_> {
             }
         };
         match upload.pass.gap.take() {
-            Some(gap) => Err(gap.into()),
+            Some(gap) => Err(gap.message.into()),
             None => Ok(upload),
         }
     }

@@ -8,8 +8,9 @@ mod restic;
 mod restore;
 mod take_over;
 
-use std::cell::Cell;
 use std::collections::VecDeque;
+use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,8 +21,7 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::restic::find_program as find_restic;
 use self::restic::{CACHE_DIR, Call, MARKER_FILE, Restic, Snapshot};
-use crate::driver::task_dir::{self, walk};
-use crate::driver::{TaskDriver, pause, volume_archive};
+use crate::driver::{TaskDriver, pause, task_dir, volume_archive};
 use crate::view::AgentView;
 use platformd_base::env;
 use platformd_core::domain::{AppId, BackupStore, FileContent, InstanceId, VolumeFailure};
@@ -226,21 +226,36 @@ fn probe(disk: &Path, directory: Option<String>, new_marker: Option<String>) -> 
     Ok(probe)
 }
 
-/// An estimate while tasks run. A walk ends at a file that has vanished, so it is repeated.
+/// An estimate while tasks run.
 fn measure(dir: &Path) -> u64 {
-    let mut largest = 0;
-    for _ in 0..3 {
-        let bytes = Cell::new(0_u64);
-        let walked = walk(dir, |_, metadata| {
-            bytes.set(bytes.get().saturating_add(metadata.blocks().saturating_mul(512)));
-            Ok(())
+    let mut bytes = 0_u64;
+    let _too_low_after_an_error = walk_changing(vec![dir.to_owned()], |_, metadata| {
+        bytes = bytes.saturating_add(metadata.blocks().saturating_mul(512));
+        Ok(())
+    });
+    bytes
+}
+
+/// Visits all that is in or below `pending`, and skips what vanishes meanwhile.
+fn walk_changing(
+    mut pending: Vec<PathBuf>,
+    mut visit: impl FnMut(&Path, &Metadata) -> io::Result<()>,
+) -> io::Result<()> {
+    while let Some(path) = pending.pop() {
+        let visited = path.symlink_metadata().and_then(|metadata| {
+            if metadata.is_dir() {
+                for entry in std::fs::read_dir(&path)? {
+                    pending.push(entry?.path());
+                }
+            }
+            visit(&path, &metadata)
         });
-        largest = largest.max(bytes.get());
-        if walked.is_ok() {
-            break;
+        match visited {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
         }
     }
-    largest
+    Ok(())
 }
 
 /// Resumes the tasks that an earlier run of the agent has left paused, and deletes its unfinished copies. Call it before

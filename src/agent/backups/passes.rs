@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::local_copy::LocalCopy;
 use super::restic::{Call, Pass, Restic};
-use super::{VolumeJobs, measure};
+use super::{VolumeJobs, measure, walk_changing};
 use crate::TaskRecord;
 use crate::driver::pause::{PauseError, Target, while_paused};
 use crate::volume_holds::uses_volume;
@@ -30,7 +30,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// File systems take their times from a coarse clock, and some store only seconds.
 const TIME_MARGIN: Duration = Duration::from_secs(2);
 
-/// Without a pause, a pass misses files that are deleted while it runs.
+/// Without a pause, a pass misses a file that is renamed while it runs. The next one finds it under its new name.
 const UNPAUSED_ATTEMPTS_MAX: usize = 3;
 
 /// A first local copy that takes longer is brought up to date once more before the pause.
@@ -142,12 +142,7 @@ impl Passes<'_> {
     async fn run_directly(&self, parent: Option<&str>) -> Result<(Pass, Duration), VolumeFailure> {
         let (mut start, mut pass) = self.pass_while_running(parent).await?;
         let Some(limit) = self.plan.pause_limit else {
-            for _ in 1..UNPAUSED_ATTEMPTS_MAX {
-                if pass.gap.is_some() {
-                    pass = self.pass(Some(&pass.snapshot)).await?;
-                }
-            }
-            return Ok((pass, Duration::ZERO));
+            return Ok((self.repeat_while_written(pass).await?, Duration::ZERO));
         };
         // Much may have changed during a long pass.
         if start.instant.elapsed() > limit {
@@ -158,10 +153,23 @@ impl Passes<'_> {
         let last = async {
             self.sync().await?;
             self.renew_times(start).await?;
-            self.pass(Some(&pass.snapshot)).await
+            self.repeat_while_written(self.pass(Some(&pass.snapshot)).await?).await
         };
         let (last, pause) = self.pause_for(limit, last).await?;
         Ok((last?, pause))
+    }
+
+    /// Files may come and go without end while a task writes, so those that vanish in the last attempt are no gap.
+    async fn repeat_while_written(&self, mut pass: Pass) -> Result<Pass, String> {
+        if self.plan.has_unpaused_writer {
+            for _ in 1..UNPAUSED_ATTEMPTS_MAX {
+                if pass.gap.is_some() {
+                    pass = self.pass(Some(&pass.snapshot)).await?;
+                }
+            }
+            pass.gap.take_if(|gap| gap.has_only_vanished);
+        }
+        Ok(pass)
     }
 
     /// Runs `last` while no task writes, and returns the length of the pause with its result.
@@ -295,28 +303,16 @@ impl Passes<'_> {
     }
 }
 
-/// Gives a new ctime to the files whose ctime is at least `since` seconds. Files may vanish meanwhile.
-fn renew_change_times(mut pending: Vec<std::path::PathBuf>, since: i64) -> io::Result<()> {
-    while let Some(path) = pending.pop() {
-        let mut visit = || {
-            let metadata = path.symlink_metadata()?;
-            if metadata.is_dir() {
-                for entry in fs::read_dir(&path)? {
-                    pending.push(entry?.path());
-                }
-            } else if metadata.is_file() && metadata.ctime() >= since {
-                let times = Timestamps {
-                    last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: 0 },
-                    last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-                };
-                rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-            }
-            io::Result::Ok(())
-        };
-        match visit() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+/// Gives a new ctime to the files whose ctime is at least `since` seconds.
+fn renew_change_times(roots: Vec<std::path::PathBuf>, since: i64) -> io::Result<()> {
+    walk_changing(roots, |path, metadata| {
+        if metadata.is_file() && metadata.ctime() >= since {
+            let times = Timestamps {
+                last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: 0 },
+                last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+            };
+            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

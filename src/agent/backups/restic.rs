@@ -1,6 +1,7 @@
 //! Runs restic on one repository. Works with version 0.14 and later.
 
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -52,6 +53,8 @@ const LOCKED: i32 = 11;
 /// How versions before 0.17 say that.
 const LOCKED_TEXT: &str = "repository is already locked";
 
+const NOT_FOUND_TEXT: &str = "no such file or directory";
+
 /// For how long a command waits for another user of the repository. `--retry-lock` needs version 0.16.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const LOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -94,6 +97,14 @@ pub(super) struct Output {
     json: String,
     /// The message that best explains a failure.
     message: String,
+    gap: Option<Gap>,
+}
+
+/// Why files are missing in a snapshot.
+pub(super) struct Gap {
+    pub(super) message: String,
+    /// All of them were deleted or renamed while restic ran.
+    pub(super) has_only_vanished: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -108,8 +119,7 @@ pub(super) struct Snapshot {
 pub(super) struct Pass {
     pub(super) snapshot: String,
     pub(super) bytes: u64,
-    /// Why files are missing in it.
-    pub(super) gap: Option<String>,
+    pub(super) gap: Option<Gap>,
 }
 
 /// The fields of the lines that restic prints with `--json`.
@@ -119,10 +129,47 @@ struct Line {
     message_type: String,
     message: String,
     item: String,
-    error: Option<Box<Line>>,
+    error: Option<Cause>,
     files_done: u64,
     snapshot_id: String,
     total_bytes_processed: u64,
+}
+
+/// Newer versions give a message. Older ones give the number of the error, or nothing at all.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Cause {
+    message: String,
+    #[serde(rename = "Err")]
+    number: serde_json::Value,
+}
+
+impl Cause {
+    fn text(&self) -> Option<String> {
+        let number = self.number.as_i64().and_then(|number| i32::try_from(number).ok());
+        let text =
+            number.map_or_else(|| self.message.clone(), |it| io::Error::from_raw_os_error(it).to_string());
+        Some(text).filter(|text| !text.is_empty())
+    }
+
+    fn describe(&self, item: &str) -> String {
+        format!(
+            "cannot read or write {item:?}: {}",
+            self.text().as_deref().unwrap_or("restic names no cause")
+        )
+    }
+
+    /// A stated cause comes first, since another file may have taken the name.
+    async fn has_vanished(&self, file: PathBuf) -> bool {
+        if let Some(text) = self.text() {
+            return text.to_lowercase().contains(NOT_FOUND_TEXT);
+        }
+        // JSON has no place for a name that is not UTF-8.
+        !file.to_string_lossy().contains(char::REPLACEMENT_CHARACTER)
+            && env::blocking(move || file.symlink_metadata())
+                .await
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    }
 }
 
 impl Snapshot {
@@ -168,9 +215,7 @@ impl Output {
     /// Keeps the last fatal error, or else the first message.
     fn add_message(&mut self, text: &str) {
         let text = match serde_json::from_str::<Line>(text) {
-            Ok(Line { error: Some(error), item, .. }) => {
-                format!("cannot read or write {item:?}: {}", error.message)
-            }
+            Ok(Line { error: Some(cause), item, .. }) => cause.describe(&item),
             Ok(line) if line.message_type == "exit_error" && self.message.starts_with("cannot") => return,
             Ok(line) => line.message.lines().next().unwrap_or_default().to_owned(),
             Err(_) => text.to_owned(),
@@ -275,7 +320,8 @@ impl<'a> Restic<'a> {
         if summary.snapshot_id.is_empty() || !matches!(output.code, Some(0 | SOME_FILES_UNREAD)) {
             return Err(output.failure("backup"));
         }
-        let gap = (output.code != Some(0)).then(|| output.failure("backup"));
+        let unexplained = Gap { message: output.failure("backup"), has_only_vanished: false };
+        let gap = (output.code != Some(0)).then(|| output.gap.unwrap_or(unexplained));
         Ok(Pass { snapshot: summary.snapshot_id, bytes: summary.total_bytes_processed, gap })
     }
 
@@ -288,8 +334,9 @@ impl<'a> Restic<'a> {
             let Some((mut pipe, content)) = input else { return Ok(()) };
             pipe.write_all(content.as_bytes()).await
         };
-        let watch =
-            async { self.watch(&mut child, call.is_brief).await.inspect_err(|_| drop(child.start_kill())) };
+        let watch = async {
+            self.watch(&mut child, call.dir, call.is_brief).await.inspect_err(|_| drop(child.start_kill()))
+        };
         match tokio::join!(write, watch) {
             (Err(error), Ok(Output { code: Some(0), .. })) => Err(format!("cannot write to restic: {error}")),
             (_, output) => output,
@@ -297,7 +344,7 @@ impl<'a> Restic<'a> {
     }
 
     #[expect(unsafe_code, reason = "required to run code between fork and exec")]
-    fn spawn(&self, arguments: &[impl AsRef<OsStr>], call: &Call<'_>) -> std::io::Result<Child> {
+    fn spawn(&self, arguments: &[impl AsRef<OsStr>], call: &Call<'_>) -> io::Result<Child> {
         let mut command = Command::new(&self.program);
         // restic reads the variable itself only from version 0.16 on.
         let authority = self.store.env.get("RESTIC_CACERT").map(|file| format!("--cacert={file}"));
@@ -322,7 +369,7 @@ impl<'a> Restic<'a> {
     }
 
     /// Reads the output until restic exits, or has to be given up.
-    async fn watch(&self, child: &mut Child, is_brief: bool) -> Result<Output, String> {
+    async fn watch(&self, child: &mut Child, dir: Option<&Path>, is_brief: bool) -> Result<Output, String> {
         let codec = || AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), LINE_BYTES_MAX);
         let stderr = child.stderr.take().ok_or("restic has no output")?;
         let stdout = child.stdout.take().map(|pipe| FramedRead::new(pipe, codec()));
@@ -361,6 +408,14 @@ impl<'a> Restic<'a> {
                 }
             } else if is_error {
                 output.add_message(&self.store.redact(line));
+                if let Some(dir) = dir
+                    && output.gap.as_ref().is_none_or(|gap| gap.has_only_vanished)
+                    && let Ok(Line { error: Some(cause), item, .. }) = serde_json::from_str(line)
+                {
+                    let message = format!("restic backup: {}", self.store.redact(&cause.describe(&item)));
+                    output.gap =
+                        Some(Gap { message, has_only_vanished: cause.has_vanished(dir.join(item)).await });
+                }
             } else if line.starts_with(['[', '{']) || line == "null" {
                 match serde_json::from_str::<Line>(line) {
                     Ok(status) if status.message_type == "status" && status.files_done > files_done => {

@@ -10,9 +10,13 @@ pub struct SmallDisk(pub tempfile::TempDir);
 impl SmallDisk {
     /// Returns `None` without the permission to mount.
     pub fn new() -> Option<Self> {
+        Self::with_mebibytes(64)
+    }
+
+    pub fn with_mebibytes(size: u32) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = std::process::Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=64m", "none"]).arg(dir.path());
+        mount.args(["-t", "tmpfs", "-o", &format!("size={size}m"), "none"]).arg(dir.path());
         if !mount.output().is_ok_and(|output| output.status.success()) {
             test_not_run("cannot mount a file system");
             return None;

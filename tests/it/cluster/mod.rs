@@ -45,6 +45,7 @@ mod service_ports;
 mod signals;
 mod traffic;
 mod upgrades;
+mod volume_backups;
 mod volume_commands;
 mod volumes;
 mod what_if;
