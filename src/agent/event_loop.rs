@@ -178,6 +178,9 @@ impl EventLoop {
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
         self.operations.check_runtime();
         self.operations.list_unused_images();
+        if let Some(store) = self.operations.image_volumes().filter(|_| !self.image_volumes().is_empty()) {
+            self.operations.run(async move { store.inspect().await });
+        }
         self.save().await;
         self.operations.check_disk(self.saver.checkpoints());
     }

@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("planner", &["domain", "state", "policy", "scheduler"]),
     ("what_if", &["domain", "state", "policy", "scheduler", "planner"]),
     ("responses", &["domain", "api_types", "state", "policy", "scheduler", "planner"]),
-    ("requests", &["domain", "api_types", "state", "policy", "planner", "responses"]),
+    ("requests", &["domain", "api_types", "state", "policy", "scheduler", "planner", "responses"]),
     ("store", &["domain", "state", "env"]),
     ("backup_file", &["domain", "state", "env"]),
     ("keyring", &["domain", "state"]),

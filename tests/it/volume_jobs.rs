@@ -459,13 +459,20 @@ fn store_refuses_what_could_run_programs_and_shows_no_secret() {
 }
 
 #[test]
-fn instance_returns_to_the_volume_of_its_image_but_does_not_wait_for_it() {
-    use platformd::domain::image_volume::{ImageVolume, ImageVolumeUsage};
+fn instance_returns_to_the_volume_of_its_image_unless_a_drain_may_leave_that() {
+    use platformd::domain::image_volume::{ImageVolume, ImageVolumeContent, ImageVolumeUsage};
     use platformd::domain::{MachineReport, TaskState};
     let queue = || an_app("/shop/queue").label("compose.service", "queue").backoff(Duration::ZERO);
     let (mut cluster, volume) = running(&[resident(), queue()]);
     let (app, usage) = (queue().id(), ImageVolumeUsage::Mounted);
-    let image_volumes = vec![ImageVolume { name: "v".into(), app, path: "/data".into(), usage, epoch: None }];
+    let image_volumes = vec![ImageVolume {
+        name: "v".into(),
+        app,
+        path: "/data".into(),
+        usage,
+        epoch: None,
+        content: ImageVolumeContent::Files,
+    }];
     let report = MachineReport { image_volumes, ..MachineReport::default() }.into();
     cluster.record(vec![Command::RecordMachine { agent: volume.agent.clone(), report }]);
     cluster.report_state(&cluster.counted_instances("/shop/queue")[0], TaskState::Failed);
@@ -474,7 +481,8 @@ fn instance_returns_to_the_volume_of_its_image_but_does_not_wait_for_it() {
     cluster.deploy(&queue().cmd("the next release"));
     cluster.settle();
     assert_eq!(hosts(&cluster), ["a1", "a1"]);
-    cluster.record(vec![Command::DrainAgent { agent: volume.agent, deadline: None }]);
+    cluster.record(vec![Command::DrainAgent { agent: volume.agent.clone(), deadline: None }]);
+    cluster.record(vec![Command::LeaveImageVolumes { agent: volume.agent }]);
     cluster.settle();
     assert_eq!(hosts(&cluster), ["a1", "a2"]);
 }

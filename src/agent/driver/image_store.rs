@@ -65,7 +65,10 @@ pub trait ImageVolumeStore: Send + Sync + 'static {
 
     fn report(&self) -> Vec<ImageVolume>;
 
-    /// Deletes the volumes that leaders have named as unneeded for `retention`.
+    /// Notices the volumes that have got their first file, or have vanished.
+    fn inspect(&self) -> BoxFuture<'_, ()>;
+
+    /// Deletes the volumes without data that leaders have named as unneeded for `retention`.
     fn expire(
         &self,
         epoch: u64,

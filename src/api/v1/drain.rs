@@ -29,7 +29,8 @@ pub(crate) async fn start(
     } else {
         decode_json(&bytes, |body| serde_json::from_value(body).map_err(invalid)).await?
     };
-    let agent = context.service.drain_agent(&caller, &name, request.deadline_seconds).await?;
+    let agent =
+        context.service.drain_agent(&caller, &name, request.deadline_seconds, request.move_volumes).await?;
     if request.move_volumes {
         context.service.drain_volumes(&caller, agent.clone()).await?;
     }

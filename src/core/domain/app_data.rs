@@ -5,10 +5,15 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::volume_backup::TRANSIENT_PATHS;
 use super::{PodVolumeSource, RunSpec};
 
-/// What an app writes below it on the host is not needed for its next start.
 const LOG_DIRECTORY: &str = "/var/log";
+
+/// Whether an app may need what it writes at `path` for its next start.
+pub(super) fn is_lasting(path: &str) -> bool {
+    !TRANSIENT_PATHS.iter().chain([&LOG_DIRECTORY]).any(|parent| Path::new(path).starts_with(parent))
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,7 +61,7 @@ impl RunSpec {
         let is_data = |directory: &str| {
             let is_in = |parent: &str| Path::new(directory).starts_with(parent);
             self.persistent_volumes().any(|volume| is_in(&volume.container_path))
-                || self.host_data().any(|it| it == directory) && !is_in(LOG_DIRECTORY)
+                || self.host_data().any(|it| it == directory) && is_lasting(directory)
         };
         let volumes = self.container.iter().flat_map(|container| &container.volumes);
         let of_app = volumes.map(|volume| {
@@ -81,6 +86,18 @@ impl RunSpec {
             })
         });
         of_app.chain(of_pod).filter(|mount| !mount.directory.is_empty()).collect()
+    }
+
+    /// A directory of the host with data, if nothing else decides on which agent the app runs.
+    pub fn written_host_path(&self) -> Option<&str> {
+        let is_free =
+            self.data_kind() == Some(DataKind::HostPaths) && self.pod.is_none() && !self.is_on_every_agent();
+        self.host_data().find(|path| is_free && is_lasting(path))
+    }
+
+    /// Whether it is a service with data that two of its versions must not open at once.
+    pub fn is_database(&self) -> bool {
+        self.is_writing_service() && self.data_mounts().iter().any(|mount| mount.is_written)
     }
 
     /// `None` if instances can be replaced anywhere without a loss.

@@ -19,6 +19,8 @@ pub enum HazardKind {
     InterruptsMigration,
     /// A backup replaces data that is there.
     RevertsData,
+    /// An app starts on data that a later version of it may have converted.
+    OlderVersion,
 }
 
 impl HazardKind {
@@ -28,6 +30,7 @@ impl HazardKind {
         Self::OpensPort,
         Self::InterruptsMigration,
         Self::RevertsData,
+        Self::OlderVersion,
     ];
 
     /// As in the parameter `accept`.
@@ -38,6 +41,7 @@ impl HazardKind {
             Self::OpensPort => "opensPort",
             Self::InterruptsMigration => "interruptsMigration",
             Self::RevertsData => "revertsData",
+            Self::OlderVersion => "olderVersion",
         }
     }
 

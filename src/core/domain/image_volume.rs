@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::app_data::is_lasting;
 use super::{AppId, TaskLaunch};
 
 /// Maximum number of such volumes that an agent reports.
@@ -22,6 +23,28 @@ pub struct ImageVolume {
     pub usage: ImageVolumeUsage,
     /// The latest epoch in which a leader knew the app.
     pub epoch: Option<u64>,
+    #[serde(default, skip_serializing_if = "ImageVolumeContent::is_default")]
+    pub content: ImageVolumeContent,
+}
+
+/// Only [`Self::Files`] exists below [`Level::V0_5`](super::Level::V0_5).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageVolumeContent {
+    /// Also if the agent cannot look into it.
+    #[default]
+    Files,
+    /// It has at most directories.
+    Empty,
+    /// The app has run without these files since it wrote them.
+    EarlierFiles,
+    /// It had files that the app needs, and something else has deleted it.
+    Vanished,
+}
+
+impl ImageVolumeContent {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,15 +59,22 @@ pub enum ImageVolumeUsage {
 pub enum ImageVolumeStatus {
     /// An instance has it, or may get it.
     Needed,
-    /// All instances run without it. It expires.
+    /// All instances run without it. It expires unless it [has data](ImageVolume::has_data).
     LeftBehind,
-    /// Its app was deleted, or its files were copied. It expires.
+    /// Its app was deleted, or its files were copied. It expires under the same condition.
     Obsolete,
     /// The state lacks its app, but may be older than the volume. It stays.
     Unclaimed,
 }
 
 impl ImageVolume {
+    /// Whether it is the only copy of files that may matter.
+    pub fn has_data(&self) -> bool {
+        matches!(self.content, ImageVolumeContent::Files | ImageVolumeContent::EarlierFiles)
+            && self.usage != ImageVolumeUsage::Copied
+            && is_lasting(&self.path)
+    }
+
     pub fn is_within_limits(&self) -> bool {
         [&self.name, self.app.as_str(), &self.path].iter().all(|text| text.len() <= TEXT_BYTES_MAX)
     }

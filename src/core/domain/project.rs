@@ -78,7 +78,7 @@ impl RunSpec {
     /// Whether instances run only on the agent that has their data. `apply` asks this, so the answer for a stored
     /// definition must never change.
     pub fn stays_with_data(&self) -> bool {
-        self.data_kind().is_some_and(DataKind::is_volume)
+        self.lifecycle.stays_on_agent || self.data_kind().is_some_and(DataKind::is_volume)
     }
 
     pub fn writes_project_data(&self) -> bool {

@@ -52,6 +52,9 @@ pub struct RolloutOptions {
     /// Whether a new configuration with the same image name runs the same digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_image: Option<bool>,
+    /// The default of `keep_image`. The masters set it, and responses omit it, since Marathon's schema has no such field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_image_by_default: bool,
     /// See [`super::RunSpec::max_attempts`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
@@ -97,7 +100,7 @@ impl RolloutOptions {
     }
 
     pub fn keeps_image(&self) -> bool {
-        self.keep_image.unwrap_or(false)
+        self.keep_image.unwrap_or(self.keeps_image_by_default)
     }
 
     pub fn waits_for_data_work(&self) -> bool {

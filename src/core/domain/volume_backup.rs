@@ -34,7 +34,7 @@ const PASSWORD_BYTES_MIN: usize = 8;
 const KEPT_MAX: u32 = 1000;
 
 /// Directories of the host that hold no lasting data.
-const TRANSIENT_PATHS: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/run"];
+pub(super) const TRANSIENT_PATHS: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/run"];
 
 /// The field `backup` of an app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

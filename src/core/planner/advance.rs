@@ -8,6 +8,7 @@ use super::kill_selection::victims;
 use super::migrations::final_failure;
 use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
 use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Timestamp};
+use crate::scheduler::stop_obstacle;
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
 /// Decides which instances to create and to stop for the current step, and finishes steps that have
@@ -119,14 +120,15 @@ impl StepPlanner<'_> {
         self.intents.extend(Intent::decommission(self.state, app, ids, keep_serving, reason));
     }
 
-    /// Those of `ids` that need not wait for an image. An instance also waits for the other apps of its deployment, since
-    /// their failure would roll it back.
+    /// Those of `ids` that need not wait for an image, or for room beside their data. An instance also waits for the images
+    /// of the other apps of its deployment, since their failure would roll it back.
     pub(super) fn ready_to_stop(&mut self, mut ids: Vec<InstanceId>) -> Vec<InstanceId> {
         let (state, deployment) = (self.state, self.deployment);
         ids.retain(|id| {
             let row = state.instances.get(id).filter(|row| state.successor_after_stop(row).is_some());
             row.is_none_or(|row| {
                 state.awaited_pull(row).is_none()
+                    && stop_obstacle(state, row).is_none()
                     && (deployment.is_rollback
                         || !*self.is_pulling.get_or_insert_with(|| state.is_pulling(deployment)))
             })

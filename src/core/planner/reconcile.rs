@@ -51,7 +51,8 @@ pub struct Reconciler {
     timeouts: BTreeMap<AppId, Timestamp>,
     /// Apps to check when agents change.
     on_every_agent: BTreeSet<AppId>,
-    /// Apps to check in each pass, because they wait for something else: the agent of a volume, or the stop of a migration.
+    /// Apps to check in each pass, because they wait for something else: the agent of a volume, the stop of a migration, or
+    /// the consent to leave data behind.
     waiting: Vec<AppId>,
 }
 
@@ -83,7 +84,9 @@ impl Reconciler {
             self.timeouts.remove(app);
         }
         apps.extend(self.waiting.drain(..));
-        let is_waiting = |app: &&AppId| awaits_volume(state, app) || awaits_stop_of_migration(state, app);
+        let is_waiting = |app: &&AppId| {
+            awaits_volume(state, app) || awaits_stop_of_migration(state, app) || awaits_consent(state, app)
+        };
         self.waiting.extend(apps.iter().filter(is_waiting).cloned());
         let rows = apps.iter().map(|app| (app, state.app_instances(app).collect())).collect();
         let reconciliation = reconcile_rows(state, rows, &mut self.timeouts, now, new_id);
@@ -96,6 +99,10 @@ fn awaits_volume(state: &ClusterState, app: &AppId) -> bool {
     let counted = || state.app_instances(app).filter(|row| row.is_counted()).count();
     state.current(app).is_some_and(|current| current.spec.is_resident())
         && state.target_count(app).is_some_and(|target| counted() < target as usize)
+}
+
+fn awaits_consent(state: &ClusterState, app: &AppId) -> bool {
+    state.drains.iter().any(|(agent, _)| state.drain_keeps(app, agent))
 }
 
 /// The steps of a stop end a migration before its database. That order must hold after they were cancelled, too.

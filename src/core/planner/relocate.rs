@@ -26,7 +26,7 @@ pub(super) fn relocate(
 ) -> Option<Vec<Intent>> {
     let target = app_version.spec.instances;
     let (relocating, staying): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
-        app_instances.counted.iter().partition(|row| row.is_relocating() && !is_unreachable(row));
+        app_instances.counted.iter().partition(|row| state.is_leaving(row) && !is_unreachable(row));
     if relocating.is_empty() || target == 0 {
         return None;
     }

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use crate::domain::{AppId, AppVersion, TaskState, Timestamp};
+use crate::scheduler::stop_obstacle;
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Time for agents to tell a new leader what has become healthy meanwhile.
 const REPORT_TIME: Duration = Duration::from_secs(15);
 
-/// Why a new instance is not ready although it should be by now. `None` if no instance has a known reason.
+/// Why a new instance is not ready although it should be by now, or cannot start. `None` if no instance has a known reason.
 pub fn unready_reason(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {
     let mut new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
-    new.find_map(|row| instance_unready_reason(state, row, now))
+    let reason = new.find_map(|row| instance_unready_reason(state, row, now));
+    reason.or_else(|| state.app_instances(app).find_map(|row| stop_obstacle(state, row)))
 }
 
 /// Returns `Err` if a new instance has not become healthy within `startPeriodSeconds` or `healthyDeadlineSeconds`, and

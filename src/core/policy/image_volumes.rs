@@ -1,7 +1,7 @@
 //! What follows from the volumes of images that agents report.
 
-use crate::domain::image_volume::{ImageVolume, ImageVolumeStatus, ImageVolumeUsage};
-use crate::domain::{AgentId, AppVersion, Goal};
+use crate::domain::image_volume::{ImageVolume, ImageVolumeContent, ImageVolumeStatus, ImageVolumeUsage};
+use crate::domain::{AgentId, AppId, AppVersion, Goal};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 impl ClusterState {
@@ -27,6 +27,40 @@ impl ClusterState {
         }
     }
 
+    /// The data that an app with one instance has in a `VOLUME` of its image on `agent`. Replicas are taken to do without
+    /// the files of any one of them.
+    pub fn image_data_on(&self, app: &AppId, agent: &AgentId) -> Option<&ImageVolume> {
+        let spec = &self.current(app)?.spec;
+        let is_single = spec.instances == 1 && !spec.is_on_every_agent() && !spec.is_migration();
+        let mut volumes = self.image_volumes_on(agent).iter().filter(|_| is_single);
+        volumes.find(|it| it.app == *app && it.content == ImageVolumeContent::Files && it.has_data())
+    }
+
+    /// [`Self::image_data_on`] the agent of an instance that is live or waits for its next task.
+    pub fn image_data_of(&self, row: &InstanceRow) -> Option<&ImageVolume> {
+        let is_desired = row.goal == Goal::Running && (row.is_live() || row.is_pending());
+        self.image_data_on(&row.app, &row.task.as_ref().filter(|_| is_desired)?.agent)
+    }
+
+    /// Whether the drain of `agent` must not take an app from its [data there](Self::image_data_on).
+    pub fn drain_keeps(&self, app: &AppId, agent: &AgentId) -> bool {
+        self.drains.get(agent).is_some_and(|drain| !drain.leaves_image_volumes)
+            && self.is_registered(agent)
+            && self.image_data_on(app, agent).is_some()
+    }
+
+    /// Whether an instance is relocating, and is not [kept](Self::drain_keeps) with its data.
+    pub fn is_leaving(&self, row: &InstanceRow) -> bool {
+        row.is_relocating() && !row.task.as_ref().is_some_and(|task| self.drain_keeps(&row.app, &task.agent))
+    }
+
+    /// The draining agent for which the next task of an app waits, since it has the app's latest data.
+    pub fn awaited_drain(&self, version: &AppVersion) -> Option<&AgentId> {
+        self.drains.iter().find(|(agent, _)| self.drain_keeps(&version.app, agent))?;
+        let (agent, _) = *self.agents_with_spare_image_volumes(version).first()?;
+        self.drain_keeps(&version.app, agent).then_some(agent)
+    }
+
     /// Whether old instances must stop first, so that new ones get their volumes. A canary or a bake time asks for two
     /// versions at once.
     pub fn passes_on_image_volumes(&self, version: &AppVersion) -> bool {
@@ -39,7 +73,7 @@ impl ClusterState {
     }
 
     /// The agents on which earlier instances of a project's app have left volumes, each with the number of instances that
-    /// could get one. That of a crashed instance comes first, since the others may have older data.
+    /// could get one. That of a crashed instance comes first, and those that the app has run without come last.
     pub fn agents_with_spare_image_volumes(&self, version: &AppVersion) -> Vec<(&AgentId, usize)> {
         let app = &version.app;
         if version.spec.name_in_project(app).is_none() || version.spec.is_on_every_agent() {
@@ -47,7 +81,11 @@ impl ClusterState {
         }
         let mut found = Vec::new();
         for (agent, _) in self.agents.iter() {
-            let is_own = |it: &&ImageVolume| it.app == *app && it.usage != ImageVolumeUsage::Copied;
+            let is_own = |it: &&ImageVolume| {
+                it.app == *app
+                    && it.usage != ImageVolumeUsage::Copied
+                    && it.content != ImageVolumeContent::Vanished
+            };
             let own = || self.image_volumes_on(agent).iter().filter(is_own);
             let Some(first) = own().next() else { continue };
             let there = || {
@@ -55,7 +93,8 @@ impl ClusterState {
             };
             let users = there().filter(|row| row.is_live() && row.goal == Goal::Running).count();
             let spare = own().filter(|it| it.path == first.path).count().saturating_sub(users);
-            let age = (!there().any(InstanceRow::is_pending), own().map(|it| it.usage).min());
+            let rank = |it: &ImageVolume| (it.usage, it.content != ImageVolumeContent::Files);
+            let age = (!there().any(InstanceRow::is_pending), own().map(rank).min());
             found.extend((spare > 0).then_some((age, agent, spare)));
         }
         found.sort();
@@ -102,6 +141,7 @@ mod tests {
                 path: "/data".into(),
                 usage,
                 epoch,
+                content: ImageVolumeContent::Files,
             })
         };
         assert_eq!([status(None), status(Some(1))], [ImageVolumeStatus::Unclaimed; 2]);

@@ -2,6 +2,7 @@
 //!
 //! The order of the steps decides which of several errors a client gets, and the order of its warnings.
 
+mod data_defaults;
 mod order;
 mod resolve;
 mod validate;
@@ -14,6 +15,8 @@ use super::{RequestError, authorization, cancelled_upgrades, stopped_migrations}
 use crate::domain::{Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion};
 use crate::planner::{Edit, TargetApp};
 use crate::state::{AppChange, ClusterState};
+
+pub(super) use data_defaults::DataDefaults;
 
 /// Sentences for the client, each with the app or project that it is about.
 pub(super) type Warnings = Vec<(AppId, String)>;

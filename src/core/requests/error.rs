@@ -1,6 +1,6 @@
 //! Why a request cannot be planned.
 
-use crate::domain::{AppId, Denial, Hazard, Violation};
+use crate::domain::{AppId, Denial, Hazard, Level, Violation};
 use crate::state::Refusal;
 
 /// Nothing was recorded.
@@ -30,6 +30,9 @@ pub enum RequestError {
     /// The app is not at the version that [`crate::planner::Edit::Update`] is based on.
     #[error("app '{0}' was changed by another request")]
     VersionConflict(AppId),
+    /// Not all masters have this level yet.
+    #[error("the request needs level {0}")]
+    NeedsLevel(Level),
     #[error("{0} deployments are running")]
     TooManyDeployments(usize),
     #[error("all service ports from {from} to {to} are in use")]

@@ -273,6 +273,7 @@ impl Editor<'_> {
         {
             return Ok(());
         }
+        let defaults = super::edits::DataDefaults::new(self.state, self.apps.iter());
         let is_change = |(app, edit): (&AppId, &Edit)| match edit {
             Edit::Put(spec) => self.state.current(app).is_none_or(|current| {
                 // A request has no values of keys and secrets.
@@ -281,7 +282,9 @@ impl Editor<'_> {
                 // Nor has it the fields that masters set.
                 stored.checks_name_host = spec.checks_name_host;
                 stored.port_origins.clone_from(&spec.port_origins);
-                stored != **spec
+                let mut requested = (**spec).clone();
+                defaults.add(app, Some(&current.spec), &mut requested);
+                stored != requested
             }),
             _ => true,
         };

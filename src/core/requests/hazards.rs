@@ -2,7 +2,9 @@
 //!
 //! It does not know routes or commands, so a new one is guarded without further code. Controllers do not ask it.
 
+mod brake;
 mod directories;
+mod left_data;
 mod migrations;
 
 use super::RequestError;
@@ -31,6 +33,8 @@ pub fn hazards(before: &ClusterState, after: &ClusterState) -> Vec<Hazard> {
         .map(|row| ChangedApp { old: before.current(row.key), new: after.current(row.key) })
         .collect();
     let mut found = migrations::interrupted(before, after, &changed);
+    found.extend(left_data::left(before, after, &changed));
+    found.extend(brake::older_versions(before, after));
     for ChangedApp { old, new } in &changed {
         let Some(new) = new else { continue };
         let limit = after.apps.get(&new.app).and_then(|row| row.autoscaling).map_or(0, |policy| policy.max);

@@ -200,6 +200,8 @@ pub(super) fn scaled_apps(state: &ClusterState, edits: &Edits, changes: &[AppCha
     for change in changes.iter().filter(|change| replaces_instances(state, change)) {
         apps.remove(&change.app);
     }
+    // A host path is often made for several instances, as one for uploads is.
+    apps.retain(|app| state.current(app).is_none_or(|it| !it.spec.lifecycle.stays_on_agent));
     apps
 }
 

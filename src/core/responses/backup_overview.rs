@@ -60,6 +60,7 @@ fn left_out(state: &ClusterState) -> BTreeSet<LeftOutData> {
     }
     for volume in state.agents.iter().flat_map(|(agent, _)| state.image_volumes_on(agent)) {
         if let Some(current) = state.current(&volume.app)
+            && volume.has_data()
             && matches!(state.image_volume_status(volume), ImageVolumeStatus::Needed)
         {
             add(

@@ -6,14 +6,18 @@
 mod data;
 mod instances;
 mod placement;
+mod successor;
 mod suggestions;
 mod unmet_requirement;
 
 use std::sync::Arc;
 
-pub use self::data::{awaited_volume_notes, describe_backup, lost_volume_note, recovery_advice};
+pub use self::data::{
+    awaited_volume_notes, describe_backup, lost_volume_note, recovery_advice, staying_note,
+};
 pub use self::instances::{FailingChecks, InstanceCounts, brake_note};
 pub use self::placement::{AgentScore, PlacedTask};
+pub use self::successor::{stop_obstacle, successor_obstacle};
 pub use self::suggestions::Suggestion;
 pub use self::unmet_requirement::UnmetRequirement;
 

@@ -11,6 +11,7 @@ mod explain;
 mod feasibility;
 mod free_capacity;
 mod hash_map;
+mod host_paths;
 mod index;
 mod interner;
 mod launch_queue;
@@ -34,8 +35,9 @@ pub use every_agent::every_agent_targets;
 pub use explain::{
     AgentScore, Explanation, FailingChecks, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask,
     ReasonSummary, Suggestion, UnmetRequirement, awaited_volume_notes, brake_note, describe_backup, explain,
-    lost_volume_note, recovery_advice,
+    lost_volume_note, recovery_advice, staying_note, stop_obstacle, successor_obstacle,
 };
+pub use host_paths::host_agent_for;
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};
 pub use misplaced::{fits_on_other_host, load, misplaced, only_host, share};

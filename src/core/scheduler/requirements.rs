@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::constraints::ConstraintSet;
-use super::ports;
+use super::{host_paths, ports};
 use crate::domain::{
     AcceptedRoles, AgentId, AppVersion, Capabilities, PortDemand, PortRanges, Resources, RunSpec, Scalar,
 };
@@ -25,7 +25,7 @@ pub(super) struct Requirements {
     /// Agents that get no new instance of the app: an instance is being relocated from them, or they run an
     /// instance and `one_per_agent` is set.
     pub(super) occupied: BTreeSet<AgentId>,
-    /// The agent with the volume of the app's project, if the app needs that.
+    /// The agent with data that all instances of the app need.
     pub(super) only_agent: Option<AgentId>,
 }
 
@@ -52,10 +52,7 @@ impl Requirements {
         Self {
             constraints: ConstraintSet::of(state, app_version),
             occupied: occupied_agents(state, app_version),
-            only_agent: state
-                .project_volume_for(&app_version.app)
-                .filter(|_| app_version.spec.needs_project_volume())
-                .map(|volume| volume.agent.clone()),
+            only_agent: only_agent(state, app_version).cloned(),
             ..Self::of_spec(&app_version.spec)
         }
     }
@@ -92,6 +89,12 @@ impl Requirements {
             only_agent: None,
         }
     }
+}
+
+pub(super) fn only_agent<'a>(state: &'a ClusterState, version: &'a AppVersion) -> Option<&'a AgentId> {
+    let volume = state.project_volume_for(&version.app).filter(|_| version.spec.needs_project_volume());
+    let agent = volume.map(|volume| &volume.agent).or_else(|| host_paths::host_agent_for(state, version));
+    agent.or_else(|| state.awaited_drain(version))
 }
 
 fn occupied_agents(state: &ClusterState, app_version: &AppVersion) -> BTreeSet<AgentId> {

@@ -43,7 +43,7 @@ impl ClusterState {
         self.volume_row(agent, volume).filter(|row| row.is_missing).map(|_| Absence::NotOnDisk)
     }
 
-    pub(crate) fn is_registered(&self, agent: &AgentId) -> bool {
+    pub fn is_registered(&self, agent: &AgentId) -> bool {
         self.agents.get(agent).is_some_and(|row| row.availability == AgentAvailability::Registered)
     }
 

@@ -16,9 +16,20 @@ pub struct DataLocation<'a> {
 }
 
 impl ClusterState {
-    /// Includes the volumes of stopped instances and apps. Host paths are known only where an instance runs.
+    /// The agent whose host paths an app has written, as long as the cluster has it.
+    pub fn host_agent(&self, app: &AppId) -> Option<&AgentId> {
+        let recorded = self.apps.get(app)?.host_agent.as_ref();
+        recorded.filter(|agent| self.agents.contains(*agent))
+    }
+
+    /// Includes the data of stopped instances and apps. The host paths of an app that does not stay on its agent are known
+    /// only where an instance runs.
     pub fn data_of<'a>(&'a self, app: &'a AppId) -> Vec<DataLocation<'a>> {
         let Some(spec) = self.current(app).map(|current| &current.spec) else { return Vec::new() };
+        if let Some(agent) = self.host_agent(app).filter(|_| spec.lifecycle.stays_on_agent) {
+            let instances = usize::try_from(spec.instances.max(1)).unwrap_or(usize::MAX);
+            return vec![DataLocation { app, kind: DataKind::HostPaths, agent, volume: None, instances }];
+        }
         let defined = spec.data_kind();
         let of_instance = |row: &'a InstanceRow| {
             let kind = match defined {
@@ -47,6 +58,11 @@ impl ClusterState {
     /// In the order of the apps. Reads all instances.
     pub fn all_data(&self) -> impl Iterator<Item = DataLocation<'_>> {
         self.apps.iter().flat_map(|(app, _)| self.data_of(app))
+    }
+
+    /// Whether its app waits for this data, rather than start on another agent.
+    pub fn waits_for(&self, data: &DataLocation<'_>) -> bool {
+        self.current(data.app).is_some_and(|it| it.spec.stays_with_data()) || data.kind.is_volume()
     }
 
     /// Whether an instance should run with this data, which may be from an earlier state.

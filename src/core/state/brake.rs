@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, InstanceRow, Table, TaskRow};
-use crate::domain::{AgentId, AppId, Goal, JobId, Level, Timestamp};
+use crate::domain::{AgentId, AppId, Goal, InstanceId, JobId, Level, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brake {
@@ -91,9 +91,13 @@ impl ClusterState {
         self.is_braked_after_restore() && row.task.as_ref().is_some_and(is_unlisted)
     }
 
-    /// The app of each task that runs although the restored state does not know it. Empty after the release.
+    /// The instance of each task that runs although the restored state does not know it. Empty after the release.
+    pub fn instances_of_unknown_tasks(&self) -> impl Iterator<Item = InstanceId> {
+        self.unknown_tasks.values().flat_map(|tasks| tasks.iter()).filter_map(|task| Some(task.parts()?.0))
+    }
+
     pub fn apps_of_unknown_tasks(&self) -> impl Iterator<Item = AppId> {
-        self.unknown_tasks.values().flat_map(|tasks| tasks.iter()).filter_map(|task| task.parts()?.0.app())
+        self.instances_of_unknown_tasks().filter_map(|id| id.app())
     }
 
     /// The apps and runs of a restored state whose tasks differ from those that the agents have listed. Reads all instances.

@@ -326,6 +326,9 @@ pub enum Command {
     ChangeSetting { key: String, change: super::SettingChange },
     /// Proposed by `dispatcher`. Ignores an unknown agent.
     RecordMachine { agent: AgentId, report: Arc<crate::domain::MachineReport> },
+    /// Lets the drain of an agent move instances away from the data in a `VOLUME` of their image. Proposed by `service`,
+    /// from [`Level::V0_5`] on. Ignored unless the agent is draining.
+    LeaveImageVolumes { agent: AgentId },
     /// Gives a project a deleted or unclaimed volume, and its present one counts as deleted. Refused while a task uses that
     /// one. With `None`, the project starts with an empty volume. Proposed by `service`.
     SetProjectVolume { project: AppId, volume: Option<(AgentId, InstanceId)> },
@@ -501,6 +504,7 @@ impl Command {
             Self::ReleaseBrake { .. } => "release_brake",
             Self::RecordUnknownTasks { .. } => "record_unknown_tasks",
             Self::DrainAgent { .. } => "drain_agent",
+            Self::LeaveImageVolumes { .. } => "leave_image_volumes",
             Self::RemoveAgent { .. } => "remove_agent",
             Self::Join(_) => "join",
             Self::ActivateAgent { .. } => "activate_agent",

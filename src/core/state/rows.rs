@@ -137,6 +137,9 @@ pub struct DrainRow {
     /// When tasks that are still on the agent are stopped. Without it they may stay forever.
     #[serde(default)]
     pub deadline: Option<Timestamp>,
+    /// Whether single instances may move without the data in a `VOLUME` of their image (`LeaveImageVolumes`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaves_image_volumes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +198,9 @@ pub struct AppRow {
     /// (`StartDeployment`, `FinishStep`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_migrations: BTreeMap<AppId, SpecVersion>,
+    /// Where an app with `stays_on_agent` has written to its host paths (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_agent: Option<AgentId>,
 }
 
 /// Backoff of one app after failures.

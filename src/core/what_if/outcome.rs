@@ -188,7 +188,16 @@ fn count_lost(before: &ClusterState, after: &ClusterState, app: &AppId) -> (usiz
         state.agents.get(agent).is_none_or(|row| row.availability != AgentAvailability::Registered)
     };
     let (mut lost, mut newly_lost) = (0, 0);
-    for data in before.data_of(app).iter().filter(|data| data.kind.is_volume() && after.apps.contains(app)) {
+    let mut locations = before.data_of(app);
+    locations.retain(|data| before.waits_for(data));
+    if locations.is_empty() {
+        // A drain leaves such an instance running, so it counts as not relocated.
+        let tasks = before.app_instances(app).filter(|row| before.image_data_of(row).is_some());
+        let mut agents = tasks.filter_map(|row| Some(&row.task.as_ref()?.agent));
+        let is_lost = agents.any(|agent| is_unreachable(after, agent) && !is_unreachable(before, agent));
+        return (usize::from(is_lost), usize::from(is_lost));
+    }
+    for data in locations.iter().filter(|_| after.apps.contains(app)) {
         let agent = data.agent;
         let is_needed = after.needs_data(data);
         let is_new = (is_unreachable(after, agent) && !is_unreachable(before, agent))

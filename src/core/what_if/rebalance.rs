@@ -278,7 +278,10 @@ fn obstacle(state: &ClusterState, candidate: &Relocation) -> Option<&'static str
     } else if state.app_deployments(&row.app).next().is_some() {
         Some("its app is being deployed")
     } else if state.stays_with_data(row) {
-        Some("its persistent volumes are on this agent")
+        let is_of_host = state.app_version_of(row)?.spec.lifecycle.stays_on_agent;
+        Some(if is_of_host { "it writes to this host" } else { "its persistent volumes are on this agent" })
+    } else if state.image_data_of(row).is_some() {
+        Some("its data is in a VOLUME of its image on this agent")
     } else if !starts_replacement_first(&state.current(&row.app)?.spec) {
         Some("its app's upgradeStrategy allows no additional instance")
     } else {

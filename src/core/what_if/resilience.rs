@@ -61,7 +61,7 @@ pub fn resilience_report(
     let mut report =
         ResilienceReport { index: state.index, agents: agents.len(), pending, ..Default::default() };
     let mut with_data: BTreeMap<&AgentId, BTreeMap<AppId, usize>> = BTreeMap::new();
-    for data in state.all_data().filter(|data| data.kind.is_volume()) {
+    for data in state.all_data().filter(|data| state.waits_for(data)) {
         *with_data.entry(data.agent).or_default().entry(data.app.clone()).or_default() += data.instances;
     }
     for agent in agents {

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_core::domain::{
-    AgentId, AgentInfo, AgentStatus, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp,
-    UnreachableStrategy, Violation,
+    AgentId, AgentInfo, AgentStatus, AppId, DataKind, Goal, HazardKind, Level, Strategy, TaskState,
+    TaskStatus, Timestamp, UnreachableStrategy, Violation,
 };
 use platformd_core::planner::volume_moves::plan_drain_move;
 use platformd_core::scheduler::{
-    Explanation, IneligibleAgents, IneligibleReason, agent_status, explain, lost_volume_note, recovery_advice,
+    Explanation, IneligibleAgents, IneligibleReason, agent_status, explain, lost_volume_note,
+    recovery_advice, staying_note,
 };
 use platformd_core::state::joins::JoinCommand;
 use platformd_core::state::{
@@ -65,7 +66,8 @@ impl BlockedRelocation {
 }
 
 impl ClusterService {
-    /// Drains the agent that [`find_agent`] finds for `name`.
+    /// Drains the agent that [`find_agent`] finds for `name`. A single instance with data in a `VOLUME` of its image stays,
+    /// unless the drain `moves_volumes` or the caller accepts that it starts empty.
     ///
     /// # Errors
     /// `NotFound` for an unknown agent, `Violations` for an ambiguous host name, and any error from proposing
@@ -75,6 +77,7 @@ impl ClusterService {
         caller: &Caller,
         name: &str,
         deadline: DrainDeadline,
+        moves_volumes: bool,
     ) -> Result<AgentId, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let agent = find_agent(&view, name)?;
@@ -84,7 +87,17 @@ impl ClusterService {
             DrainDeadline::Never => None,
             DrainDeadline::After(wait) => Some(now.plus(wait)),
         };
-        self.propose(caller, vec![Command::DrainAgent { agent: agent.clone(), deadline }]).await?;
+        let mut commands = vec![Command::DrainAgent { agent: agent.clone(), deadline }];
+        let mut apps = view.image_volumes_on(&agent).iter().map(|volume| &volume.app);
+        if (moves_volumes || caller.accepted.contains(&HazardKind::StartsEmpty))
+            && apps.any(|app| view.image_data_on(app, &agent).is_some())
+        {
+            if view.level() < Level::V0_5 {
+                return Err(ServiceError::NeedsLevel(Level::V0_5));
+            }
+            commands.push(Command::LeaveImageVolumes { agent: agent.clone() });
+        }
+        self.propose(caller, commands).await?;
         Ok(agent)
     }
 
@@ -294,7 +307,11 @@ pub fn drain_progress(
             let (mut apps, mut blocked) = (BTreeMap::new(), BTreeMap::new());
             for row in state.instances_to_drain(agent) {
                 *apps.entry(row.app.clone()).or_default() += 1;
-                let waits_for_move = state.volume_moves.drains.contains(agent) && state.stays_with_data(row);
+                let waits_for_move = state.volume_moves.drains.contains(agent)
+                    && state
+                        .app_version_of(row)
+                        .and_then(|it| it.spec.data_kind())
+                        .is_some_and(DataKind::is_volume);
                 if !is_connected || (awaits_replacement(row) && !waits_for_move) {
                     *blocked.entry(&row.app).or_default() += 1;
                 }
@@ -347,6 +364,9 @@ fn relocation_obstacle(
     now: Timestamp,
     strategy: Strategy,
 ) -> Option<String> {
+    if let Some(note) = staying_note(state, app) {
+        return Some(note);
+    }
     if state.current(app).is_some_and(|app_version| app_version.spec.stays_with_data()) {
         return Some(
             "persistent volumes stay on the agent; a deadline for the drain stops such instances, and --move-volumes moves them".to_owned(),

@@ -72,6 +72,7 @@ impl From<RequestError> for ServiceError {
             RequestError::Invalid(text) => Self::Invalid(text),
             RequestError::Hazards(hazards) => Self::Hazards(hazards),
             RequestError::VersionConflict(app) => Self::VersionConflict(app),
+            RequestError::NeedsLevel(level) => Self::NeedsLevel(level),
             RequestError::TooManyDeployments(count) => Self::TooManyDeployments(count),
             RequestError::PortsExhausted { from, to } => Self::PortsExhausted { from, to },
             RequestError::Refused(refusal) => refusal.into(),

@@ -334,6 +334,7 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         min_ready: seconds(fields, "minReadySeconds"),
         on_key_change: read_on_key_change(fields),
         keep_image: fields.flag("keepImage"),
+        keeps_image_by_default: false,
         max_attempts: fields.integer("maxAttempts", 1, INT_MAX),
         wait_for_data_work: fields.flag("waitForDataWork"),
         start_period: positive_seconds(fields, "startPeriodSeconds"),

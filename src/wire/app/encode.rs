@@ -63,6 +63,7 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         on_key_change,
         max_error_percent,
         keep_image,
+        keeps_image_by_default: _,
         max_attempts,
         wait_for_data_work,
         start_period,

@@ -5,8 +5,8 @@ use serde_json::{Map, Value};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Problems};
 use super::definition::{TASK_LISTS, canonical, is_definition_field, parse_version, read_app, read_id};
-use super::network;
-use platformd_core::domain::{AppId, RunSpec, Timestamp, Violation};
+use super::{network, volumes};
+use platformd_core::domain::{AppId, RunSpec, Timestamp, UnreachableStrategy, Violation};
 
 /// A partial definition, as PATCH and by default PUT send it.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,7 +103,17 @@ impl AppUpdate {
         replace_networks(&body, &mut merged);
         replace_artifacts(&mut body, &mut merged, current);
         merged.append(&mut body);
-        self.decode(merged)
+        let mut spec = self.decode(merged)?;
+        // Until its first host path, an app with the general defaults has had no reason to state them.
+        if current.data().is_none()
+            && current.upgrade.is_blue_green()
+            && current.unreachable == UnreachableStrategy::default()
+        {
+            let [upgrade, unreachable] =
+                ["upgradeStrategy", "unreachableStrategy"].map(|name| self.body.get(name));
+            spec.lifecycle.omits_strategies = volumes::omits_strategies(&spec, upgrade, unreachable);
+        }
+        Ok(spec)
     }
 
     fn decode(&self, definition: Map<String, Value>) -> Result<RunSpec, AppError> {

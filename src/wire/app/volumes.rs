@@ -162,6 +162,19 @@ pub(super) fn apply_writer_defaults(fields: &mut Fields, spec: &mut RunSpec) {
     if spec.writes_project_data() {
         apply_defaults(fields, spec, Millionths(0));
     }
+    let (upgrade, unreachable) = (fields.value("upgradeStrategy"), fields.value("unreachableStrategy"));
+    // The conversion of a Compose file states these for a service that needs ports of its host.
+    let is_implied = spec.is_compose_service()
+        && (spec.upgrade.minimum_health_capacity, spec.upgrade.maximum_over_capacity)
+            == (Millionths(0), Millionths(0));
+    spec.lifecycle.omits_strategies = omits_strategies(spec, upgrade.filter(|_| !is_implied), unreachable);
+}
+
+/// Whether an app writes to its host, and these fields of it do not say if two instances may run at once.
+pub(super) fn omits_strategies(spec: &RunSpec, upgrade: Option<&Value>, unreachable: Option<&Value>) -> bool {
+    let names = ["minimumHealthCapacity", "maximumOverCapacity", "canary", "bakeSeconds"];
+    let mut stated = names.iter().filter_map(|name| upgrade?.get(name)).chain(unreachable);
+    stated.all(Value::is_null) && spec.written_host_path().is_some()
 }
 
 fn apply_defaults(fields: &mut Fields, spec: &mut RunSpec, minimum_health_capacity: Millionths) {

@@ -58,6 +58,7 @@ fn digests(image: &str, digit: &str) -> ImageDigests {
 impl Shop {
     fn new() -> Self {
         let api = TestApi::default();
+        *api.store.drops_default_attempts.lock().unwrap() = true;
         api.record(an_agent("a1").register());
         Self(api)
     }

@@ -54,6 +54,8 @@ pub struct TestStore {
     inner: InMemoryStore,
     pub leadership: watch::Sender<Leadership>,
     pub quorum_is_lost: Mutex<bool>,
+    /// Stores new migrations without a limit, as 0.4.0 did.
+    pub drops_default_attempts: Mutex<bool>,
     /// Another master was elected, but this one still acts as the leader.
     pub is_deposed: Mutex<bool>,
 }
@@ -98,12 +100,15 @@ impl StateStore for TestStore {
 
     fn propose(
         &self,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         term: Option<u64>,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         if *self.quorum_is_lost.lock().unwrap() {
             let lost = ProposeError::OutcomeUnknown("no majority answered".into());
             return std::future::ready(Err(lost)).boxed();
+        }
+        if *self.drops_default_attempts.lock().unwrap() {
+            commands.iter_mut().for_each(drop_default_attempts);
         }
         self.inner.propose(commands, term)
     }
@@ -114,6 +119,18 @@ impl StateStore for TestStore {
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.subscribe()
+    }
+}
+
+/// Takes the single attempt from new migrations that have no other option.
+fn drop_default_attempts(command: &mut Command) {
+    let Command::StartDeployment(start) = command else { return };
+    let created = start.changes.iter_mut().filter(|change| change.expected.is_none());
+    for version in created.filter_map(|change| change.content.as_mut()) {
+        let options = &mut version.spec.upgrade.options;
+        if options.wait_for_data_work.is_none() {
+            options.max_attempts.take_if(|attempts| *attempts == 1);
+        }
     }
 }
 
@@ -303,6 +320,7 @@ impl TestApi {
             inner: InMemoryStore::new(clock.clone() as Arc<dyn Clock>).with_initial_state(state),
             leadership: watch::channel(leadership).0,
             quorum_is_lost: Mutex::default(),
+            drops_default_attempts: Mutex::default(),
             is_deposed: Mutex::default(),
         });
         let fakes = Arc::new(Fakes::default());

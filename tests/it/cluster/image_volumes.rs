@@ -130,7 +130,7 @@ fn lists_the_data_as_not_backed_up() {
 }
 
 #[test]
-fn migration_with_the_image_of_a_database_raises_no_alarm() {
+fn migration_and_empty_volume_raise_no_alarm() {
     let Some(shop) = has_programs(&["restic"]).then(|| Shop::new("migration", "1h")).flatten() else {
         return;
     };
@@ -139,8 +139,9 @@ fn migration_with_the_image_of_a_database_raises_no_alarm() {
     let text = format!(
         "name: shop
 services:
-  migrate: {{{service}, entrypoint: [sleep, '0']}}
-  db: {{{service}, entrypoint: [sleep, '999'], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+  migrate: {{{service}, entrypoint: [sh, -c, 'echo 1 >/db/data/log']}}
+  idle: {{{service}, entrypoint: [sleep, '999']}}
+  db: {{{service}, entrypoint: [sh, -c, 'echo 1 >/db/data/log; exec sleep 999'], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
     );
     fs::write(&file, text).unwrap();
     shop.run(&format!("deploy {file}"));
@@ -151,10 +152,11 @@ services:
     shop.wait_for_status("a VOLUME of its image");
     let status = eventually("the status", || shop.cluster.ask("/v1/status")).body;
     assert!(!status.contains("/shop/migrate"), "{status}");
+    assert!(!has_root() || !status.contains("/shop/idle"), "{status}");
 }
 
 #[test]
-fn keeps_the_data_of_a_stopped_app_and_deletes_that_of_a_deleted_one() {
+fn keeps_the_data_of_a_stopped_or_deleted_app_while_it_has_files() {
     let Some(mut shop) = Shop::new("expired", "0s") else { return };
     shop.deploy(1, "");
     shop.expect_logs(&["1"]);
@@ -169,7 +171,41 @@ fn keeps_the_data_of_a_stopped_app_and_deletes_that_of_a_deleted_one() {
     shop.expect_logs(&["1 stop 1"]);
     let name = shop.engine_volumes().remove(0);
     shop.run("delete /shop/db");
-    eventually("the volume expires", || docker(&["volume", "inspect", &name]).err());
+    shop.wait_for_status("keeps the VOLUME of a deleted app");
+    shop.deploy(2, "");
+    shop.expect_logs(&["1 stop 1 stop 2"]);
+    shop.run("delete /shop/db");
+    if has_root() {
+        let directory = docker(&["volume", "inspect", "--format", "{{.Mountpoint}}", &name]).unwrap();
+        fs::remove_file(PathBuf::from(directory.trim()).join("log")).unwrap();
+        eventually("the volume expires", || docker(&["volume", "inspect", &name]).err());
+    }
+}
+
+#[test]
+fn reports_a_volume_that_has_vanished() {
+    let Some(shop) = Shop::new("vanished", "1h") else { return };
+    shop.deploy(1, "");
+    shop.expect_logs(&["1"]);
+    shop.run("stop /shop/db");
+    eventually("the files are noticed", || {
+        fs::read_to_string(shop.records()).ok().filter(|it| it.contains("Unused") && !it.contains("Empty"))
+    });
+    let name = shop.engine_volumes().remove(0);
+    assert!(name.starts_with("pd-shop_db-"), "{name}");
+    docker(&["volume", "rm", &name]).unwrap();
+    shop.wait_for_status("has lost its data in /db/data");
+    let scale = |query: &str| {
+        let (path, json) = (format!("/v2/apps/shop/db{query}"), [("Content-Type", "application/json")]);
+        http(&shop.cluster.http[0], "PUT", &path, &json, r#"{"instances": 1}"#).unwrap().status
+    };
+    assert_eq!([scale(""), scale("?accept=startsEmpty")], [422, 200]);
+    shop.expect_logs(&["1"]);
+    shop.wait_for_status("has lost its data in /db/data");
+    shop.run("restart /shop/db");
+    eventually("the report ends", || {
+        shop.cluster.ask("/v1/status").filter(|it| !it.body.contains("has lost"))
+    });
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Planner, scheduler and state together, with agents that the tests control.
 
+mod data;
 mod failed_starts;
 mod projects;
 mod quotas;

@@ -12,7 +12,7 @@ use bollard::models::{ContainerCreateBody, Mount, MountType};
 use rustix::fs::{Access, access};
 
 use super::engine::CallError;
-use super::image_volumes::{VolumeRecord, add_records};
+use super::image_volumes::{VolumeRecord, add_named, add_records, forget_vanished};
 use super::{DockerDriver, create};
 use crate::driver::task_dir::SANDBOX;
 use platformd_core::domain::container::parameter::DockerParameter;
@@ -162,6 +162,9 @@ impl DockerDriver {
         }
         let (host, keeps_owners) = (body.host_config.get_or_insert_default(), self.keeps_owners().await?);
         let mut records = volumes.lock().await?;
+        // The engine would create a volume that has vanished again, without a word.
+        volumes.update_contents(&mut records).await?;
+        forget_vanished(&mut records, launch);
         let predecessors = volumes.predecessors(&records, launch).await?;
         for path in paths {
             let mut own: Vec<&mut VolumeRecord> =
@@ -172,6 +175,7 @@ impl DockerDriver {
             let can_move_to = |dir: &DataDirectory| {
                 earlier.as_ref().is_none_or(|it| keeps_owners && !it.has_tried_copy && dir.is_empty())
             };
+            let mut needs_volume = false;
             match self.locate(launch, &path)? {
                 Location::OtherMount => own.extend(earlier.take()),
                 Location::Directory(dir) if !dir.is_nested() => {
@@ -184,6 +188,7 @@ impl DockerDriver {
                     host.mounts
                         .get_or_insert_default()
                         .extend(earlier.iter().map(|it| volume_mount(&it.volume.name, &path)));
+                    needs_volume = earlier.is_none();
                     own.clear(); // They are for other instances.
                 }
             }
@@ -191,7 +196,10 @@ impl DockerDriver {
                 record.is_superseded = true;
             }
             if let Some(record) = earlier {
-                (record.task, record.volume.usage) = (launch.task.clone(), ImageVolumeUsage::Mounted);
+                record.give_to(&launch.task);
+            }
+            if needs_volume && let Some(volume) = add_named(&mut records, launch, &path) {
+                host.mounts.get_or_insert_default().push(volume_mount(&volume, &path));
             }
         }
         volumes.save(&records).await?;

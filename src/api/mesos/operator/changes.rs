@@ -80,7 +80,7 @@ async fn change(context: &Context, caller: &Caller, call: Call) -> Result<(), Me
                 ));
             }
             let draining =
-                context.service.drain_agent(caller, &drain.agent_id.value, DrainDeadline::Unchanged);
+                context.service.drain_agent(caller, &drain.agent_id.value, DrainDeadline::Unchanged, false);
             draining.await.map(drop).map_err(as_mesos)
         }
         CallType::ReactivateAgent => {

@@ -21,6 +21,13 @@ pub struct Lifecycle {
     pub is_singleton: bool,
     /// How long after the start of a dependency the app waits for its health. It waits for the others without a limit.
     pub dependency_timeouts: BTreeMap<String, Duration>,
+    /// Whether all instances run on the agent whose host paths the app has written. Set by the masters.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stays_on_agent: bool,
+    /// Only in requests: the definition has a [`RunSpec::written_host_path`], and leaves it to the masters how instances
+    /// are replaced.
+    #[serde(skip)]
+    pub omits_strategies: bool,
 }
 
 impl Lifecycle {

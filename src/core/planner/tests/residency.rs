@@ -130,8 +130,7 @@ fn explains_that_instance_waits_for_its_agent() {
     cluster.settle();
     let explanation = explained(&cluster);
     let reasons: Vec<&str> = explanation.reasons.iter().map(|reason| reason.message.as_str()).collect();
-    let elsewhere =
-        format!("1 agent does not have the instance's persistent volumes, which are on {}", task.hostname);
+    let elsewhere = format!("1 agent does not have the instance's data, which is on {}", task.hostname);
     assert!(reasons.contains(&elsewhere.as_str()) && reasons.contains(&"1 agent is drained"), "{reasons:?}");
     assert_eq!(explanation.suggestions.len(), 1, "{:?}", explanation.suggestions);
     assert!(explanation.notes[0].contains("volumes move"), "{:?}", explanation.notes);

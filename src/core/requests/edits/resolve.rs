@@ -1,10 +1,10 @@
 //! Turns each edit into a whole definition, with its keys, secrets, role and service ports, and into the change that records it.
 
 use super::validate::{self, invalid};
-use super::{Draft, Warnings, requested_spec, warn};
+use super::{DataDefaults, Draft, Warnings, requested_spec, warn};
 use crate::domain::group::enclosing_groups;
 use crate::domain::{
-    ANY_ROLE, Access, AppId, AppVersion, HealthCheck, RunSpec, SpecChange, SpecVersion, Violation,
+    ANY_ROLE, Access, AppId, AppVersion, HealthCheck, Level, RunSpec, SpecChange, SpecVersion, Violation,
 };
 use crate::planner::{self, Edit, SpecSource, TargetApp, change_app, replaces_instances};
 use crate::requests::authorization::DefinitionCheck;
@@ -54,6 +54,7 @@ pub(super) fn apps(
         service_ports,
         definition_check: DefinitionCheck::new(access, state, service_ports),
         free_ports: FreePorts::without(service_ports, named_ports),
+        data_defaults: DataDefaults::new(state, edits.apps.iter().map(|(app, edit)| (app, edit))),
     };
     let mut all = Resolved::default();
     for (app, edit) in &edits.apps {
@@ -76,6 +77,7 @@ struct Resolver<'a> {
     service_ports: (u16, u16),
     definition_check: DefinitionCheck<'a>,
     free_ports: FreePorts,
+    data_defaults: DataDefaults<'a>,
 }
 
 impl Resolver<'_> {
@@ -133,6 +135,9 @@ impl Resolver<'_> {
         let mut warnings = Vec::new();
         // Before anything compares the definition with the current one.
         service_ports::keep(state, app, &mut spec, self.service_ports);
+        if requested_spec(edit).is_some() {
+            self.add_data_defaults(app, source, &mut spec)?;
+        }
         if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restore { .. }) {
             planner::resolve_secrets(state, app, source, &mut spec);
             if let SpecSource::PutBack(earlier) = source {
@@ -166,6 +171,31 @@ impl Resolver<'_> {
         warnings.extend(warning.map_err(|violation| invalid(app, vec![violation], edits))?);
         warnings.extend(current.into_iter().flat_map(|it| it.spec.changed_credentials(app, &spec)));
         Ok((spec, warnings))
+    }
+
+    fn add_data_defaults(
+        &self,
+        app: &AppId,
+        source: SpecSource,
+        spec: &mut RunSpec,
+    ) -> Result<(), RequestError> {
+        let base = match source {
+            SpecSource::Restored(version) | SpecSource::PutBack(version) => Some(version),
+            SpecSource::Edited | SpecSource::Restarted => version_of(self.state, app),
+        };
+        let base = base.and_then(|version| self.state.versions.get(&(app.clone(), version)));
+        self.data_defaults.add(app, base.map(|it| &it.spec), spec);
+        if self.state.level() < Level::V0_5 {
+            if spec.lifecycle.stays_on_agent {
+                return Err(RequestError::NeedsLevel(Level::V0_5));
+            }
+            // The option itself has the same effect, and all masters know it.
+            let options = &mut spec.upgrade.options;
+            if std::mem::take(&mut options.keeps_image_by_default) {
+                options.keep_image = Some(true);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -2,9 +2,11 @@
 
 use super::Warnings;
 use super::validate::Findings;
-use crate::domain::{Access, AppId, RunSpec, VolumeStatus};
+use crate::domain::{Access, AppId, AppVersion, RunSpec, VolumeStatus};
+use crate::planner::replaces_instances;
 use crate::requests::groups::Edits;
 use crate::requests::{rollbacks, stopped_migrations};
+use crate::scheduler::successor_obstacle;
 use crate::state::{AppChange, ClusterState};
 
 /// `changes` must still have the removals that a release leaves to its last steps.
@@ -22,7 +24,19 @@ pub(super) fn about_changes(
     warnings.extend(rollbacks::older_migrations(state, edits, changes));
     warnings.extend(rollbacks::older_writers(state, edits, changes));
     warnings.extend(findings.earlier_volumes);
+    warnings.extend(waiting_upgrades(state, changes));
     warnings
+}
+
+fn waiting_upgrades(state: &ClusterState, changes: &[AppChange]) -> Warnings {
+    let upgrades = changes.iter().filter(|change| replaces_instances(state, change));
+    let describe = |new: &AppVersion| {
+        let mut running = state.app_instances(&new.app).filter(|row| row.is_counted() && row.is_serving(0));
+        let why = running.find_map(|row| successor_obstacle(state, row, new))?;
+        Some((new.app.clone(), format!("the upgrade of {} has to wait, and {why}", new.app)))
+    };
+    let versions = upgrades.filter_map(|change| change.content.as_deref());
+    versions.filter(|new| new.spec.instances > 0 && new.spec.stops_first()).filter_map(describe).collect()
 }
 
 /// Says what becomes of the volumes that the app has had earlier. The release of a restored cluster's brake checks this itself.

@@ -27,14 +27,21 @@ pub(super) fn taken(before: &ClusterState, old: &AppVersion, new: &AppVersion) -
 
 /// The hazard of letting `spec` have up to `count` instances. A writer that has had as many is taken to be made for that.
 pub fn second_writer(state: &ClusterState, app: &AppId, spec: &RunSpec, count: u32) -> Option<Hazard> {
-    let directory = spec.written_directories().next().filter(|_| count > 1 && spec.is_exclusive_writer())?;
-    let writers = state.app_versions(app).map(|(_, it)| &it.spec).filter(|it| it.writes_project_data());
+    let (directory, remedy) = if spec.lifecycle.stays_on_agent {
+        (spec.written_host_path(), "an upgradeStrategy with a maximumOverCapacity above 0")
+    } else {
+        let directory = spec.written_directories().next().filter(|_| spec.is_exclusive_writer());
+        (directory, "'x-platformd: {overlap: true}'")
+    };
+    let directory = directory.filter(|_| count > 1)?;
+    let shares_data = |it: &RunSpec| it.writes_project_data() || it.lifecycle.stays_on_agent;
+    let writers = state.app_versions(app).map(|(_, it)| &it.spec).filter(|it| shares_data(it));
     let policy = state.apps.get(app).and_then(|row| row.autoscaling);
-    let policy = policy.filter(|_| state.current(app).is_some_and(|it| it.spec.writes_project_data()));
+    let policy = policy.filter(|_| state.current(app).is_some_and(|it| shares_data(&it.spec)));
     let mut earlier = writers.map(|it| it.instances).chain(policy.map(|policy| policy.max));
     let message = format!(
         "{count} instances of {app} would write to '{directory}' at once, which corrupts a database; \
-         if the service is made for that, give it 'x-platformd: {{overlap: true}}'"
+         if the service is made for that, give it {remedy}"
     );
     earlier.all(|had| had < count).then(|| HazardKind::SecondWriter.of(app, message))
 }

@@ -1,6 +1,7 @@
 //! Says which data an app waits for or has lost, and how to get it back.
 
 use crate::domain::{AppId, Backup, InstanceId, Timestamp};
+use crate::scheduler::host_agent_for;
 use crate::state::{Absence, ClusterState, LostVolume, PersistentVolume};
 
 /// Maximum number of volumes of one app that get a note.
@@ -110,6 +111,26 @@ pub fn lost_volume_note(state: &ClusterState, lost: &LostVolume, now: Timestamp)
     )
 }
 
+/// Why an app without a volume does not leave its agent, and what lets it leave. A sentence without its final stop.
+pub fn staying_note(state: &ClusterState, app: &AppId) -> Option<String> {
+    let current = state.current(app)?;
+    if let Some((agent, path)) = host_agent_for(state, current).zip(current.spec.written_host_path()) {
+        let host = state.agent_name(agent);
+        return Some(format!(
+            "it stays on {host}, where it writes to {path}; to run it elsewhere, copy that directory, and give the app a \
+             constraint on the other host name"
+        ));
+    }
+    let (agent, _) = state.drains.iter().find(|(agent, _)| state.drain_keeps(app, agent))?;
+    let (path, host) = (&state.image_data_on(app, agent)?.path, state.agent_name(agent));
+    (!current.spec.stays_with_data()).then(|| {
+        format!(
+            "it stays on {host}, which has its data in {path}, a VOLUME of its image; 'platformd agents drain {host} \
+             --move-volumes' starts it elsewhere without that data"
+        )
+    })
+}
+
 /// The notes in the explanation of an app.
 pub(super) fn notes(state: &ClusterState, app: &AppId, now: Timestamp) -> Vec<String> {
     let mut notes = Vec::new();
@@ -118,6 +139,9 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, now: Timestamp) -> Vec<St
             "The data of {owner} has changed, so its apps start in order. This one waits for {awaited}."
         ));
     }
+    notes.extend(staying_note(state, app).map(|note| format!("The app has data, so {note}.")));
+    let obstacle = state.app_instances(app).find_map(|row| super::stop_obstacle(state, row));
+    notes.extend(obstacle.map(|why| format!("The upgrade waits, and {why}.")));
     let Some(current) = state.current(app).filter(|current| current.spec.stays_with_data()) else {
         return notes;
     };

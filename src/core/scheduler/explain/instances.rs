@@ -126,7 +126,7 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
         state.describe_awaited_migration(app).map(|text| format!("Its deployment has ended, and {text}.")),
         failed_run(state, app),
         skipped_run(state, app),
-        relocating_instances(live),
+        relocating_instances(state, live),
         outdated(state, app, live),
         failing_checks(state, live).map(|checks| checks.message),
         awaiting_replacement(live),
@@ -255,8 +255,8 @@ fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
     })
 }
 
-fn relocating_instances(live: &[&InstanceRow]) -> Option<String> {
-    let leaving = live.iter().filter(|row| row.goal == Goal::Running && row.is_relocating());
+fn relocating_instances(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
+    let leaving = live.iter().filter(|row| row.goal == Goal::Running && state.is_leaving(row));
     let hosts: Vec<&str> = leaving.filter_map(|row| Some(row.task.as_ref()?.hostname.as_str())).collect();
     match hosts.as_slice() {
         [] => None,

@@ -268,7 +268,7 @@ impl UnmetRequirement {
             }
             Self::VolumesElsewhere { hostname } => {
                 let does = if agents == 1 { "does" } else { "do" };
-                return format!("{does} not have the instance's persistent volumes, which are on {hostname}");
+                return format!("{does} not have the instance's data, which is on {hostname}");
             }
             Self::FixedPorts { .. } => return "cannot provide the fixed host ports".to_owned(),
             Self::Reserved { .. } => "reserved too much for other roles",

@@ -37,9 +37,10 @@ use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
 use super::hash_map::FixedHashMap;
-use super::requirements::Requirements;
+use super::project_volume::Obstacle;
+use super::requirements::{Requirements, only_agent};
 use super::scorer::Scorer;
-use super::{project_host, project_volume};
+use super::{host_paths, project_host, project_volume};
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
 
@@ -282,9 +283,14 @@ impl PlacementIndex {
         let size = demand.requirements.resources(&[]);
         let possible = pending.min(cycle.max - report.placements.len());
         let count = possible.min(roles.turn(&size));
-        let with_data = demand.needs_project_volume.then(|| cycle.state.versions.get(&(id.clone(), version)));
-        let only_agent =
-            with_data.flatten().map(|it| project_volume::agent_for(cycle.state, it, cycle.excluded));
+        let only_agent = cycle.state.versions.get(&(id.clone(), version)).and_then(|it| {
+            if demand.needs_project_volume {
+                return Some(project_volume::agent_for(cycle.state, it, cycle.excluded));
+            }
+            let writer =
+                host_paths::earlier_writer(cycle.state, it).map(|row| Err(Obstacle::Writer(&row.id)));
+            writer.or_else(|| only_agent(cycle.state, it).map(Ok))
+        });
         let mut placements = match (count.min(roles.allowed(id, &size)), only_agent) {
             (0, _) | (_, Some(Err(_))) => Vec::new(),
             (allowed, Some(Ok(agent))) => self.place_on(agent, id, version, &mut demand, allowed),

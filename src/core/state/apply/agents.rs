@@ -173,7 +173,8 @@ pub(super) fn drain(
         return record.refuse(Refusal::UnknownAgent(agent.clone()));
     };
     let known = state.drains.get(agent).map(|drain| **drain);
-    let drain = DrainRow { since: known.map_or(state.now, |drain| drain.since), deadline };
+    let first = DrainRow { since: state.now, deadline, leaves_image_volumes: false };
+    let drain = DrainRow { deadline, ..known.unwrap_or(first) };
     if known == Some(drain) {
         return;
     }
@@ -188,6 +189,12 @@ pub(super) fn drain(
         if let Some(row) = state.instances.get_mut(&id).filter(|row| row.goal == Goal::Running) {
             row.relocation_reason.get_or_insert_with(|| "its agent is draining".to_owned());
         }
+    }
+}
+
+pub(super) fn leave_image_volumes(state: &mut ClusterState, agent: &AgentId) {
+    if let Some(drain) = state.drains.get_mut(agent) {
+        drain.leaves_image_volumes = true;
     }
 }
 

@@ -296,6 +296,7 @@ fn record_change(
             directories: BTreeSet::new(),
             moves: DataMoves::default(),
             awaited_migrations: BTreeMap::new(),
+            host_agent: None,
         });
         row.version = version;
         row.deployment = Some(start.id.clone());

@@ -166,6 +166,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             brake::record_unknown_tasks(state, agent, tasks, record);
         }
         Command::DrainAgent { agent, deadline } => agents::drain(state, agent, *deadline, record),
+        Command::LeaveImageVolumes { agent } => agents::leave_image_volumes(state, agent),
         Command::ActivateAgent { agent } => agents::activate(state, agent, record),
         Command::RemoveAgent { agent } => agents::remove(state, agent, record),
         Command::Join(command) => {

@@ -200,6 +200,9 @@ fn record_status(
     if to == TaskState::Running && from != to {
         record_volumes(state, &instance);
     }
+    if to != from {
+        record_host_agent(state, &instance);
+    }
     owner::record_status(state, &app, &instance, record);
     if to.is_terminal() {
         record_end(state, &instance, now, record);
@@ -217,6 +220,25 @@ fn record_volumes(state: &mut ClusterState, id: &InstanceId) {
         && let Some(row) = state.instances.get_mut(id)
     {
         row.has_volumes = true;
+    }
+}
+
+/// Records where an app that stays on its agent has started. The end of a task counts only while that is unknown, as after
+/// the upgrade that makes the app stay.
+fn record_host_agent(state: &mut ClusterState, id: &InstanceId) {
+    let Some(row) = state.instances.get(id) else { return };
+    let Some((app, task)) = state.apps.get(&row.app).zip(row.task.as_ref()) else { return };
+    let is_start = task.status.state == TaskState::Running && row.goal == Goal::Running;
+    if task.started_at.is_none() || !is_start && app.host_agent.is_some() {
+        return;
+    }
+    let stays = state.current(&row.app).is_some_and(|it| it.spec.lifecycle.stays_on_agent)
+        && state.app_version_of(row).is_some_and(|it| it.spec.host_data().next().is_some());
+    let (id, agent) = (row.app.clone(), stays.then(|| task.agent.clone()));
+    if app.host_agent != agent
+        && let Some(app) = state.apps.get_mut(&id)
+    {
+        app.host_agent = agent;
     }
 }
 

@@ -7,7 +7,8 @@ use crate::dispatcher::images;
 use crate::dispatcher::reports::PendingReport;
 use crate::dispatcher::routes::SentRoutes;
 use platformd_base::env::{Clock as _, SystemClock};
-use platformd_core::domain::{MachineReport, Timestamp, agent_limits};
+use platformd_core::domain::image_volume::ImageVolumeContent;
+use platformd_core::domain::{Level, MachineReport, Timestamp, agent_limits};
 use platformd_core::protocol::{FromAgent, FromMaster, ImageReport};
 
 /// The text comes from a registry, and enters the log.
@@ -113,11 +114,14 @@ impl Session {
         }
     }
 
-    async fn on_machine_report(&mut self, report: MachineReport) -> Result<(), ClosedBy> {
+    async fn on_machine_report(&mut self, mut report: MachineReport) -> Result<(), ClosedBy> {
         if !report.is_within_limits() {
             return Ok(());
         }
         let view = self.store.snapshot();
+        if view.level() < Level::V0_5 {
+            report.image_volumes.iter_mut().for_each(|it| it.content = ImageVolumeContent::default());
+        }
         let statuses: Vec<_> =
             report.image_volumes.iter().map(|it| (it.name.clone(), view.image_volume_status(it))).collect();
         self.pending.push_back(PendingReport::Machine(report.into()));

@@ -155,6 +155,7 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
         21 => Command::CancelRelocation { instances: picked_ids },
         22 => Command::DrainAgent { agent, deadline: (b % 2 == 0).then_some(state.now) },
         23 if c % 4 == 0 => Command::RemoveAgent { agent },
+        23 if c % 4 == 1 => Command::LeaveImageVolumes { agent },
         23 => Command::ActivateAgent { agent },
         24 => Command::Decommission {
             app: app.id(),

@@ -51,7 +51,10 @@ fn changes_drain_deadline_and_keeps_start_time() {
     let since = test_cluster.state.now;
     test_cluster.record(vec![drain(Some(9))]);
     let known = test_cluster.state.drains.get(&AgentId::new("a1")).map(|drain| **drain);
-    assert_eq!(known, Some(DrainRow { since, deadline: Some(Timestamp::from_millis(9)) }));
+    assert_eq!(
+        known,
+        Some(DrainRow { since, deadline: Some(Timestamp::from_millis(9)), leaves_image_volumes: false })
+    );
 }
 
 #[test]
