@@ -11,7 +11,7 @@ import time
 import urllib.error
 import urllib.request
 
-from browser_edit import edit_only_what_changed, name_volumes_before_deletion
+from browser_edit import accept_hazard, edit_only_what_changed, name_volumes_before_deletion
 
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 SECONDS_MAX = 60
@@ -110,8 +110,9 @@ class Browser:
     def errors(self):
         entries = self.call("POST", "/se/log", {"type": "browser"})
         messages = [entry["message"] for entry in entries if entry["level"] == "SEVERE"]
-        # The form asks the master to validate definitions that are half typed.
-        return [message for message in messages if not ("/v1/what-if" in message and "status of 422" in message)]
+        # The form asks the master to validate definitions that are half typed, and one change has a hazard.
+        refused = ["/v1/what-if", "/v2/apps/edit/closed"]
+        return [message for message in messages if not (any(path in message for path in refused) and "status of 422" in message)]
 
 
 def deploy_and_roll_back(browser, master):
@@ -282,6 +283,7 @@ def main():
         show_hostile_text(browser, master)
         edit_only_what_changed(browser, master, send)
         name_volumes_before_deletion(browser, master, send)
+        accept_hazard(browser, master, send)
         show_project(browser, master)
         read_reference(browser, master)
         read_documentation(browser, master)

@@ -1,6 +1,7 @@
 """Edits apps with the form of the web UI, and checks that only the edited part of the definition changes."""
 
 import copy
+import json
 
 PROCESS = {
     "id": "/edit/process",
@@ -156,11 +157,6 @@ def name_volumes_before_deletion(browser, master, send):
     browser.wait("//main//tbody[tr[td='healthy']]")
     volume = send("GET", f"{master}/v1/volumes?app=/edit/db")["volumes"][0]
     named = f"//dialog//li[starts-with(., '{volume['id'][-8:]} on {volume['hostname']}')]"
-    browser.press("Scale")
-    field = browser.wait("//dialog//input")
-    browser.call("POST", f"/element/{field}/value", {"text": "\ue015"})  # Arrow down.
-    browser.wait(named)
-    browser.press("Cancel", within="//dialog")
     browser.open(f"{master}/ui/#/agents/{volume['agent']}")
     browser.text("1 of /edit/db. The persistent volumes are on this agent")
     browser.open(f"{master}/ui/#/apps/edit/db?tab=edit")
@@ -171,3 +167,22 @@ def name_volumes_before_deletion(browser, master, send):
     browser.save("delete-volumes")
     browser.press("Cancel", within="//dialog")
     print("names the volumes that a change affects")
+
+
+def accept_hazard(browser, master, send):
+    app = {"id": "/edit/closed", "cmd": "sleep 1000", "instances": 0, "portDefinitions": [{"port": 0}]}
+    url = f"{master}/v2/apps{app['id']}"
+    send("POST", f"{master}/v2/apps", {**app, "labels": {"PLATFORMD_0_ALLOW_FROM": "192.0.2.0/24"}})
+    browser.open(f"{master}/ui/#/apps{app['id']}?tab=edit&as=json")
+    field = browser.wait("//main//textarea")
+    browser.call("POST", f"/element/{field}/clear", {})
+    browser.call("POST", f"/element/{field}/value", {"text": json.dumps({**app, "labels": {}})})
+    browser.text("would start now")
+    browser.click(DEPLOY)
+    browser.wait("//dialog//li[contains(., 'of /edit/closed would lose its allow-list')]")
+    browser.save("hazard")
+    assert send("GET", url)["app"]["labels"]
+    browser.press("Deploy anyway", within="//dialog")
+    browser.wait("//main//h2[.='Your changes']", is_there=False)
+    assert not send("GET", url)["app"]["labels"]
+    print("shows a hazard, and accepts it only when asked to")

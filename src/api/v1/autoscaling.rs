@@ -2,14 +2,12 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
 
 use super::{invalid, invalid_fields, read_for_optional_app};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
-use crate::http::headers::warn;
 use crate::route::Resource;
 use crate::wire::decode::parse_body;
 use platformd_core::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};

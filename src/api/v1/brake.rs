@@ -21,8 +21,7 @@ pub(crate) async fn show(
 pub(crate) async fn release(
     State(context): State<Context>,
     Admitted(caller): Admitted,
-    query: Query,
 ) -> Result<Json<BrakeRelease>, ApiError> {
-    let before = context.service.release_brake(&caller, query.flag("force", false)).await?;
+    let before = context.service.release_brake(&caller).await?;
     Ok(Json(BrakeRelease { released: blocking(move || BrakeStatus::of(&before)).await }))
 }

@@ -121,7 +121,6 @@ impl Extras {
         caller: &Caller,
         state: &ClusterState,
         preview: Option<&Preview>,
-        warnings: &mut Vec<Warning>,
     ) -> Result<Vec<Extra>, Vec<Violation>> {
         let apps: BTreeMap<&AppId, Option<&RunSpec>> =
             preview.iter().flat_map(|it| &it.apps).map(|it| (&it.app, it.spec.as_ref())).collect();

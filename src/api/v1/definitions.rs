@@ -130,7 +130,7 @@ fn add_preview(
     caller.note_unchanged();
     let preview = definitions.map(|it| context.service.preview(caller, view, it)).transpose();
     let preview = preview.map_err(|error| refused(error, &response.warnings))?;
-    let checked = extras.check(context, caller, view, preview.as_ref(), &mut response.warnings);
+    let checked = extras.check(context, caller, view, preview.as_ref());
     response.extras =
         checked.map_err(|violations| not_valid(&AppError::NotValid(violations), &response.warnings))?;
     if is_dry_run {

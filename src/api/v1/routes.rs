@@ -186,9 +186,7 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("stale")
             .ok("CurrentBrake"),
-        route("POST /v1/brake/release", Admin, brake::release, "Release the brake")
-            .query("force")
-            .ok("BrakeRelease"),
+        route("POST /v1/brake/release", Admin, brake::release, "Release the brake").ok("BrakeRelease"),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
             .scoped(Filtered)
             .query("ended stale")

@@ -79,7 +79,11 @@ pub(super) async fn announce_deletion(
         shared.filter(|it| !deleted_projects.contains(&it.app)).map(|it| (&it.id, it)).collect();
     kept.extend(shared.into_values().cloned());
     if !kept.is_empty() {
-        print_note(&format!("the data stays in {}, and deploying again takes it back", name_volumes(&kept)));
+        print_note(&format!(
+            "the data stays in {}, and deploying again takes it back; a volume that has a backup stays only for the agent's \
+             --volume-retention",
+            name_volumes(&kept)
+        ));
     }
     Ok((!kept.is_empty() || !purged.is_empty(), purged))
 }

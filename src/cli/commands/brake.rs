@@ -14,16 +14,12 @@ pub enum BrakeCommand {
     Release {
         #[command(flatten)]
         master: ChangeAddress,
-        /// Also if apps of a restored cluster then start with empty or earlier volumes
-        #[arg(long)]
-        force: bool,
     },
 }
 
-pub(crate) async fn run(BrakeCommand::Release { master, force }: BrakeCommand) -> Result<(), ExitError> {
+pub(crate) async fn run(BrakeCommand::Release { master }: BrakeCommand) -> Result<(), ExitError> {
     let master = &master.connect()?;
-    let path = if force { "/v1/brake/release?force=true" } else { "/v1/brake/release" };
-    let response: BrakeRelease = send_request(master, Method::POST, path, None).await?;
+    let response: BrakeRelease = send_request(master, Method::POST, "/v1/brake/release", None).await?;
     let Some(brake) = response.released else { return print("The brake is not on.\n") };
     let lines = brake.differences().into_iter().map(|problem| format!("  {problem}\n"));
     print(&format!("Released the brake.\n{}", lines.collect::<String>()))

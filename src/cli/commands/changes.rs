@@ -18,7 +18,7 @@ use crate::follow::{Change, ChangeKind, follow};
 use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::table::{count_of, join};
 use crate::output::{print, print_note};
-use crate::{ExitError, FollowFlags, exit_code};
+use crate::{Consent, ExitError, FollowFlags, exit_code};
 use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::domain::AppId;
@@ -161,7 +161,11 @@ pub(crate) async fn delete(
     group::announce_secrets(master, &projects).await?;
     master.announce();
     targets.question("Delete", names, has_data).map_or(Ok(()), |question| master.confirm(&question))?;
-    let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
+    let mut master = master.clone();
+    if is_purge {
+        master.consent = Consent::Given;
+    }
+    let (master, requests) = (&master, targets.apps.into_iter().map(|(app, _)| (app, None)).collect());
     let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
     for group in &targets.groups {
         changes.extend(group::delete(master, group).await?);

@@ -114,8 +114,7 @@ fn app(id: Option<&AppId>, spec: &RunSpec) -> Violations {
 
 /// Rejects an update that changes the persistent volumes of an app.
 pub fn forbidden_change(old: &RunSpec, new: &RunSpec) -> Option<Violation> {
-    let message =
-        "Persistent volumes can not be changed! Create another app, or delete this one and its data first";
+    let message = "Persistent volumes can not be changed! Delete the app without --purge and deploy it again; it takes its data back";
     let is_allowed = !old.is_resident() || old.persistent_volumes().eq(new.persistent_volumes());
     (!is_allowed).then(|| Violation::new("/container/volumes", message))
 }

@@ -182,7 +182,7 @@ impl ClusterService {
         self.propose_unguarded(caller, commands).await
     }
 
-    /// For keys, which are written too often to apply each change twice.
+    /// For commands that are their own consent, and for keys, which are written too often to apply each change twice.
     async fn propose_unguarded(
         &self,
         caller: &Caller,

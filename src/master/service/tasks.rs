@@ -55,7 +55,8 @@ impl ClusterService {
                 let reason = "killed and wiped by request".to_owned();
                 let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
                 let commands = loss.into_iter().chain(purge).chain([stop]).chain(discard);
-                self.propose(&options.caller, commands.collect()).await?;
+                // Who wipes has given the data up.
+                self.propose_unguarded(&options.caller, commands.collect()).await?;
                 Ok(None)
             }
             KillMode::Scale => {

@@ -1,4 +1,4 @@
-//! Crosses the kinds of data with the operations that stop, move, multiply, restart or remove something.
+//! Crosses the kinds of data with what reports and commands say about it.
 
 use std::process::Stdio;
 
@@ -68,7 +68,7 @@ fn cluster(kind: char, given: Given) -> TestCluster {
     cluster
 }
 
-/// Runs a request, a command, or after `tty` a command on a terminal, where no question is confirmed.
+/// Runs a request or a command.
 async fn run(cluster: TestCluster, operation: &str) -> String {
     let api = TestApi::with_state(cluster.state);
     let (verb, rest) = operation.split_once(' ').unwrap();
@@ -81,16 +81,20 @@ async fn run(cluster: TestCluster, operation: &str) -> String {
         std::fs::write(&file, platformd::raft::backup::encode(&api.state(), api.state().now).unwrap())
             .unwrap();
     }
-    if rest.starts_with("secret") {
+    if verb == "secret" {
         api.send_text("PUT", "/v1/secrets/shop/key", &[], "old").await.expect_status(201);
         let user = json!({"secrets": {"a": {"source": "/shop/key"}}, "env": {"A": {"secret": "a"}}});
         api.patch("/v2/apps/shop/db", user).await.expect_status(200);
         std::fs::write(&file, "new").unwrap();
     }
+    run_command(&api, &operation.replace("FILE", file.to_str().unwrap())).await
+}
+
+/// Returns the output and the exit code. After `tty`, the command runs on a terminal, where no question is confirmed.
+pub(super) async fn run_command(api: &TestApi, line: &str) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let server = tokio::spawn(axum::serve(listener, api.router.clone()).into_future());
-    let line = operation.replace("FILE", file.to_str().unwrap());
     let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
     if let Some(line) = line.strip_prefix("tty ") {
         command = std::process::Command::new("script");
@@ -118,19 +122,16 @@ const CASES: &[Case] = &[
     (Running, "GET /v1/resilience", &[("/shop/db", "iprq")]),
     (Stopped, "GET /v1/resilience", &[("/shop/db", "iprq")]),
     // What `leave` asks.
-    (Running, "GET /v1/app-data?agent=a1", &[("inUse", "iprq"), (STAYS, "h")]),
+    (Running, "GET /v1/app-data?agent=a1", &[("inUse", "iprq"), ("/srv/db", "qh")]),
     (Stopped, "GET /v1/app-data?agent=a1", &[("stopped", "iprq")]),
     (Running, "GET /v1/app-data?agent=a2", &[("\"apps\":[]", KINDS)]),
     (Running, "backup verify FILE", &[("1 with volumes", "iprq")]),
     (Stopped, "backup verify FILE", &[("Volumes:      1", "iprq")]),
-    (Running, "stop shop -d", &[("the data stays", "iprq"), (STAYS, "h"), ("exit 0", KINDS)]),
-    (Running, "scale shop/db 2 -d", &[("corrupts", "pq"), ("share /srv/db", "h"), ("exit 0", KINDS)]),
     (
         Running,
-        "autoscale shop/db --max 2 --cpu 50",
-        &[("corrupts", "pq"), ("share /srv/db", "h"), ("exit 0", "prqhs")],
+        "secret set --from-file /shop/key=FILE",
+        &[("keeps its old password", "ipq"), ("exit 0", KINDS)],
     ),
-    (Running, "restart shop/db -d", &[("stops before", "ipq"), (STAYS, "h"), ("exit 0", KINDS)]),
     (Running, "delete shop/db -d", &[("takes it back", "iprq"), (STAYS, "qh"), ("exit 0", KINDS)]),
     (Stopped, "delete shop/db --purge -d", &[("gives up", "i"), ("stays in volume", "prq")]),
     (Running, "DELETE /v2/apps/shop/db/tasks?wipe=true", &[("wipe keeps", "pqh")]),
@@ -138,11 +139,8 @@ const CASES: &[Case] = &[
 ];
 
 const QUESTIONS: &[Case] = &[
-    (Running, "tty scale shop/db 0 -d", &[("[y/N]", "iprq"), ("exit 0", "hs")]),
-    (Running, "tty scale shop/db 2 -d", &[("[y/N]", "pq"), ("exit 0", "irhs")]),
-    (Running, "tty autoscale shop/db --max 2 --cpu 50", &[("[y/N]", "pq")]),
+    (Running, "tty scale shop/db 0 -d", &[("exit 0", KINDS)]),
     (Stopped, "tty delete shop/db -d", &[("[y/N]", "iprq"), ("exit 0", "hs")]),
-    (Running, "tty secret set --from-file /shop/key=FILE", &[("[y/N]", "iprq"), (STAYS, "h")]),
 ];
 
 async fn check(cases: &[Case]) {
@@ -165,7 +163,7 @@ async fn each_operation_knows_each_kind_of_data() {
 }
 
 #[tokio::test]
-async fn asks_on_a_terminal_only_about_volumes() {
+async fn asks_on_a_terminal_before_it_deletes_an_app_with_a_volume() {
     if has_programs(&["script"]) {
         check(QUESTIONS).await;
     }

@@ -99,7 +99,12 @@ async fn protects_from_the_start_of_a_deployment_until_the_protected_instances_h
     let is_protected =
         || RoutingTable::of(&api.state()).services().next().unwrap().exposure.protection.is_some();
     let deploy = async |labels: &[(&str, &str)]| {
-        assert!(api.put("/v2/apps/web?force=true", app("/web", labels)).await.status.is_success());
+        assert!(
+            api.put("/v2/apps/web?force=true&accept=opensPort", app("/web", labels))
+                .await
+                .status
+                .is_success()
+        );
     };
     let report = |tasks: &[_], state| {
         let status = TaskStatus { ready: true, ..TaskStatus::new(state, api.state().now, "") };

@@ -141,11 +141,28 @@ impl Shop {
         command.await.unwrap()
     }
 
+    /// Many tests are about what follows the interruption of a migration, so a command accepts that unless it starts with
+    /// `tty` or `unasked`. The output still lists the hazards.
+    fn with_consent(&self, line: &str) -> String {
+        const CHANGES: [&str; 8] =
+            ["deploy", "update", "scale", "restart", "stop", "start", "rollback", "delete"];
+        let state = &self.cluster.state;
+        let is_migrating = state.apps.iter().any(|(app, _)| state.has_live_run(app));
+        match line.split_once(' ') {
+            Some(("unasked", rest)) => rest.to_owned(),
+            Some((verb, _)) if is_migrating && CHANGES.contains(&verb) && !line.contains("--yes") => {
+                format!("{line} --yes")
+            }
+            _ => line.to_owned(),
+        }
+    }
+
     /// The task returns the command's output and exit code.
     async fn spawn(&self, line: &str, router: Router) -> JoinHandle<String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = tokio::spawn(axum::serve(listener, router).into_future());
+        let line = &self.with_consent(line);
         let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
         if let Some(line) = line.strip_prefix("tty ") {
             // As under `su -c`, which passes the terminal on, but starts a session without one.
@@ -301,8 +318,11 @@ async fn gives_all_services_the_old_or_the_current_password() {
     let mut shop = Shop::released().await;
     let file = shop.spec("web").secret_revisions[FILE];
     shop.edit(2, "DB_PASSWORD=two");
-    shop.change("deploy .", &["Warning: /shop/db has data, and its secret /shop/compose/db/env.DB_PASSWORD"])
-        .await;
+    shop.change(
+        "deploy .",
+        &["compose.yaml:7: /shop/db has data, and its secret /shop/compose/db/env.DB_PASSWORD"],
+    )
+    .await;
     let before = shop.cluster.state.clone();
     shop.expect("rollback shop", &["--secrets current", "exit 1"]).await;
     assert_eq!(shop.cluster.state.index, before.index);
@@ -334,14 +354,16 @@ async fn keeps_a_secret_whose_variable_is_not_set() {
 async fn asks_before_a_port_loses_its_protection() {
     let mut shop = Shop::released().await;
     shop.change("update shop/web --allow-from 192.0.2.0/24", &[]).await;
-    let (before, danger) = (shop.cluster.state.clone(), "port 8000 of /shop/web loses its allow-list");
+    let (before, danger) = (shop.cluster.state.clone(), "port 8000 of /shop/web would lose its allow-list");
     for line in ["deploy . -d", "rollback shop/web -d", "rollback shop --to 1 -d"] {
         shop.cluster.state = before.clone();
         if has_programs(&["script"]) {
             shop.expect(&format!("tty {line}"), &[danger, "[y/N]", "exit 1"]).await;
             assert_eq!(shop.cluster.state.index, before.index);
         }
-        shop.expect(line, &[danger, "exit 0"]).await;
+        shop.expect(line, &[danger, "exit 1"]).await;
+        assert_eq!(shop.cluster.state.index, before.index);
+        shop.expect(&format!("{line} --yes"), &[danger, "exit 0"]).await;
     }
 }
 

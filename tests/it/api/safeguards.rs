@@ -73,7 +73,7 @@ impl Shop {
 
     async fn deploy(&self, apps: &[Value]) -> Value {
         let body = json!({"definitions": [{"id": "/shop", "apps": apps}]});
-        self.0.post("/v1/definitions", body).await.expect_status(200).json()
+        self.0.post("/v1/definitions?accept=startsEmpty", body).await.expect_status(200).json()
     }
 
     fn now(&self) -> Timestamp {
@@ -276,7 +276,6 @@ async fn writer_keeps_its_digest_until_a_pull_is_requested() {
     shop.0.post("/v2/apps/shop/db/restart", json!({})).await.expect_status(200);
     shop.run(&[]);
     assert_eq!(shop.pinned("db"), first);
-    expect_part(shop.0.get("/v1/app-data?app=/shop/db").await.json(), "it keeps its image");
     shop.deploy(&[with(db("1"), "labels", json!({"compose.pulled": "sha256:b"}))]).await;
     assert_eq!(shop.pinned("db"), ImageDigests::new());
 }
@@ -336,7 +335,7 @@ async fn migration_without_a_limit_is_failed_after_a_rollback_and_not_repeated()
         shop.deploy(&[unlimited_migration("2")]).await;
         if is_aborted {
             shop.start("migrate");
-            let path = "/v1/apps/shop/migrate/rollback?force=true";
+            let path = "/v1/apps/shop/migrate/rollback?force=true&accept=interruptsMigration";
             shop.0.post(path, json!({"version": first})).await.expect_status(200);
             shop.run(&["migrate"]);
         } else {

@@ -151,14 +151,14 @@ fn dev_reports_path_of_invalid_app_field() {
 }
 
 #[test]
-fn dev_reports_unknown_fields_and_crashing_apps() {
+fn dev_reports_ignored_fields_and_crashing_apps() {
     let dev = Dev::new();
     let file = dev.dir.path().join("app.json");
-    let app = json!({"id": "/crash", "cmd": "sleep 0.1; echo 'no database' >&2; exit 3", "instnces": 2});
+    let app = json!({"id": "/crash", "cmd": "sleep 0.1; echo 'no database' >&2; exit 3", "storeUrls": ["a"]});
     std::fs::write(&file, app.to_string()).unwrap();
     let (process, _) = dev.start(&["--runtime", "process", file.to_str().unwrap()]);
     for line in [
-        "app.json:1: unknown field '/instnces'; did you mean 'instances'?",
+        "app.json:1: not supported, ignored: '/storeUrls'",
         "Failed   /crash: Command exited with status 3: no database",
     ] {
         eventually(line, || process.text().contains(line).then_some(()));

@@ -34,8 +34,13 @@ async fn deploys_whole_group_and_deletes_only_with_prune() {
     assert_eq!(master.api.get("/v2/groups/lab").await.json()["dependencies"], json!(["/store"]));
     master.api.get("/v2/groups/lab/later").await.expect_status(200);
 
-    let fewer = "id: /lab\ndependancies: [/db]\napps: [{id: api, cmd: sleep 1}]\n";
-    master.deploy(fewer).await.expect(0, &["<stdin>:2: unknown field", "did you mean 'dependencies'"]);
+    let fewer = "id: /lab\napps: [{id: api, cmd: sleep 1}]\n";
+    let misspelt = format!("{fewer}dependancies: [/db]\n");
+    master
+        .deploy(&misspelt)
+        .await
+        .expect(2, &["<stdin>:3: /dependancies: is unknown; did you mean 'dependencies'"]);
+    master.deploy(fewer).await.expect(0, &[]);
     assert_eq!((master.ids().len(), &master.app("/lab/api").await["instances"]), (3, &json!(0)));
     master.deploy("id: /lab\ndependencies: /store\napps: []").await.expect(2, &["<stdin>:2: /dependencies"]);
     master.api.app("/laboratory", 0).await;
@@ -79,6 +84,42 @@ async fn deploys_and_simulates_saved_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_misplaced_field_but_none_of_marathon_that_has_no_effect() {
+    let master = Master::start().await;
+    let misplaced = "id: /db\ncmd: x\nvolumes: [{containerPath: data, mode: RW, persistent: {size: 1}}]\n";
+    master.deploy(misplaced).await.expect(2, &["<stdin>:3: /volumes: is unknown"]);
+    let resources = json!({"cpus": 0.1, "mem": 32, "disk": 1});
+    let persistent = json!({"type": "root", "size": 1, "constraints": []});
+    let app = json!({
+        "id": "/app", "storeUrls": ["http://127.0.0.1/a"], "tty": false, "executor": "",
+        "residency": {"relaunchEscalationTimeoutSeconds": 1, "taskLostBehavior": "WAIT_FOREVER"},
+        "healthChecks": [{"protocol": "MESOS_HTTP", "portIndex": 0, "ignoreHttp1xx": false, "ipProtocol": "IPv4"}],
+        "readinessChecks": [{"name": "r", "portName": "a", "httpStatusCodesForReady": [200], "preserveLastResponse": true}],
+        "fetch": [{"uri": "http://127.0.0.1/a", "extract": true, "executable": false, "cache": true, "destPath": "a"}],
+        "networks": [{"mode": "container/bridge", "labels": {}}],
+        "container": {
+            "type": "DOCKER", "linuxInfo": {}, "volumes": [{"containerPath": "data", "mode": "RW", "persistent": persistent}],
+            "docker": {"image": "a", "credential": {}, "forcePullImage": false, "privileged": false, "parameters": []},
+            "portMappings": [{"containerPort": 80, "name": "a", "labels": {}, "networkNames": []}],
+        },
+    });
+    let pod = json!({
+        "id": "/pod", "executorResources": resources, "linuxInfo": {},
+        "containers": [{
+            "name": "a", "resources": resources, "linuxInfo": {}, "tty": false, "labels": {}, "artifacts": [],
+            "image": {"kind": "DOCKER", "id": "a", "forcePull": false},
+            "exec": {"command": {"shell": "x"}, "overrideEntrypoint": true},
+            "endpoints": [{"name": "a", "hostPort": 0, "protocol": ["tcp"], "labels": {}, "networkNames": []}],
+        }],
+    });
+    master.deploy(&json!([app, pod]).to_string()).await.expect(0, &[]);
+    master.api.run("/app", "h1");
+    let saved =
+        master.api.get("/v2/apps?embed=apps.tasks&embed=apps.taskStats&embed=apps.readiness").await.text;
+    master.run("deploy --dry-run --exit-code -", &saved).await.expect(0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
     let master = Master::start().await;
     master.files.write("good.json", app("/good").to_string());
@@ -87,7 +128,7 @@ async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
         "id: /a\ncmd: x\nmem: 1G\n---\nid: /b\ncmd: x\ninstance: 2\nhealthChecks:\n- protocol: HTTP2\n",
     );
     let expected = [
-        "Warning: bad.yaml:7: unknown field '/instance'; did you mean 'instances'?",
+        "error: bad.yaml:7: /b: /instance: is unknown; did you mean 'instances'?",
         "error: bad.yaml:3: /a: /mem: error.expected.jsnumber (expected a number of MiB",
         "error: bad.yaml:9: /b: /healthChecks(0)/protocol: error.unknown.enum.literal; expected one of",
     ];
@@ -143,7 +184,8 @@ Dry run: nothing was changed.
     assert_eq!(master.api.state().index, state.index);
     // Also compares the responses with their schemas.
     for is_dry_run in [true, false] {
-        let body = json!({"definitions": [{"id": "/g/c", "cmd": "z", "odd": 1}], "dryRun": is_dry_run});
+        let body =
+            json!({"definitions": [{"id": "/g/c", "cmd": "z", "storeUrls": ["x"]}], "dryRun": is_dry_run});
         master.api.post("/v1/definitions", body).await.expect_status(200);
     }
     master

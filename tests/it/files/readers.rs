@@ -147,7 +147,8 @@ async fn escapes_control_characters_of_definitions_and_tasks() {
     let master = Master::start().await;
     let cmd = "sleep 600 #\x1b[41m\u{9b}2J\nsecond row";
     let app = json!({"id": "/paint", "cmd": cmd, "odd\x1b[2J": 1});
-    let mut outputs = vec![master.deploy(&app.to_string()).await.expect(0, &["odd\\u001b[2J"])];
+    let mut outputs = vec![master.deploy(&app.to_string()).await.expect(2, &["odd\\u001b[2J"])];
+    master.deploy(&json!({"id": "/paint", "cmd": cmd}).to_string()).await.expect(0, &[]);
     let task = master.api.run("/paint", "h1").remove(0);
     let failed =
         TaskStatus::new(TaskState::Failed, master.api.state().now, "\x1b[31mfailed\x1b[0m\nsecond row");

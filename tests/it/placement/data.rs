@@ -15,6 +15,7 @@ use platformd_core::requests::{Change, Request, RequestError};
 use serde_json::{Value, json};
 
 use super::{by_agent, cluster};
+use crate::api::test_api::TestApi;
 
 const APP: &str = "/shop/db";
 
@@ -354,4 +355,44 @@ fn release_of_the_brake_asks_before_it_replaces_a_running_writer() {
         cluster.request(request(put(&with(definition, &json!({"mem": 64}))))).unwrap();
         assert_eq!(kinds(&cluster, release()), []);
     }
+}
+
+#[tokio::test]
+async fn rebalance_and_what_if_know_data_outside_volumes() {
+    let cases = [(on_host(), "writes to this host"), (in_image(), "a VOLUME of its image")];
+    for (definition, reason) in cases {
+        let mut cluster = cluster(0);
+        let agent = |id, rack| an_agent(id).hostname(id).attribute("rack", rack).register();
+        cluster.record(vec![agent("a1", "r1")]);
+        send(&mut cluster, put(&with(definition, &json!({"constraints": [["rack", "IS", "r1"]]}))));
+        report_volume(&mut cluster, "/data", ImageVolumeContent::Files);
+        cluster.record(vec![agent("a1", "r2"), agent("a2", "r1")]);
+        let api = TestApi::with_state(cluster.state);
+        let plan = api.get("/v1/rebalance").await.json();
+        assert!(plan["moves"] == json!([]) && plan.to_string().contains(reason), "{plan}");
+        for scenario in ["lose", "drain"] {
+            let outcome = api.post("/v1/what-if", json!({scenario: ["a1"]})).await.expect_status(200).json();
+            assert_eq!(outcome["allPlaced"], false, "{scenario}: {outcome}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn drain_says_why_an_instance_stays_and_asks_before_it_moves() {
+    let api = TestApi::with_state(running(&in_image()).state);
+    let drain = api.post("/v1/agents/a1/drain", json!({})).await.expect_status(200);
+    assert!(drain.text.contains("which has its data in /data"), "{}", drain.text);
+    api.post("/v1/agents/a1/drain", json!({"moveVolumes": true})).await.expect_status(422);
+    api.post("/v1/agents/a1/drain?accept=startsEmpty", json!({})).await.expect_status(200);
+    assert!(api.state().drains.get(&a1()).unwrap().leaves_image_volumes);
+}
+
+#[tokio::test]
+async fn status_says_that_an_app_is_empty_after_the_loss_of_its_machine() {
+    let mut cluster = running(&in_image());
+    cluster.mark_unreachable("a1");
+    cluster.settle();
+    assert_eq!(by_agent(&cluster, APP)[1], 1);
+    let status = TestApi::with_state(cluster.state).get("/v1/status").await.text;
+    assert!(status.contains("started empty, because its data in /data"), "{status}");
 }

@@ -73,6 +73,7 @@ fn keeps_commands_settings_and_metrics() {
     let document: Value = serde_json::from_str(platformd::api::openapi()).unwrap();
     let missing = missing(&lines(), |line| match line {
         ["command", _, command @ ..] => help(command).is_some(),
+        ["flag", _, command @ .., name] if removed::is_argument(&command.join(" "), name) => true,
         ["flag" | "variable", _, command @ .., name] => {
             help(command).is_some_and(|all| all.iter().any(|it| it == name))
         }
@@ -98,8 +99,8 @@ fn keeps_commands_settings_and_metrics() {
         }),
         ["operation", method, path, parameters @ ..] => {
             let known = document["paths"][*path][method.to_lowercase()]["parameters"].as_array();
-            known
-                .is_some_and(|known| parameters.iter().all(|name| known.iter().any(|it| it["name"] == *name)))
+            let mut kept = parameters.iter().filter(|name| !removed::is_argument(path, name));
+            known.is_some_and(|known| kept.all(|name| known.iter().any(|it| it["name"] == *name)))
         }
         ["schema", name, ..] if removed::is_schema(name) => true,
         ["schema", name, fields @ ..] => {

@@ -6,12 +6,14 @@ enum Removed {
     /// A schema of the OpenAPI document, and properties of it.
     Properties(&'static str, &'static str),
     Schemas(&'static str),
+    /// A command without `platformd`, or the path of a route; and a flag or a parameter of it.
+    Argument(&'static str, &'static str),
     Metrics(&'static str),
     /// A metric, and a label of it.
     Label(&'static str, &'static str),
 }
 
-use Removed::{Fields, Label, Metrics, Properties, Schemas};
+use Removed::{Argument, Fields, Label, Metrics, Properties, Schemas};
 
 const AGENT: &str = "presence heldPorts hindrances";
 const APP_OUTCOME: &str = "wanted waitingBefore waitingAfter placed moved replaced stopped";
@@ -55,6 +57,12 @@ const REMOVED: &[Removed] = &[
          DeprecatedInstance DeprecatedLack DeprecatedMove DeprecatedMoveLimits DeprecatedObstacle DeprecatedScore \
          DeprecatedScorePart DeprecatedVerdict DeprecatedWait",
     ),
+    Properties("DeployResponse", "dangers"),
+    Fields("/v1/app-data*", ".apps[]", "warnings runningMigration"),
+    Properties("AppData", "warnings runningMigration"),
+    Schemas("DataWarnings"),
+    Argument("brake release", "--force"),
+    Argument("/v1/brake/release", "force"),
     Metrics(
         "platformd_agent_disk_full platformd_agent_withheld platformd_agents_dispensable \
          platformd_agents_indispensable platformd_resilience_look_duration_seconds",
@@ -81,6 +89,10 @@ pub fn is_field(request: &str, field: &str) -> bool {
 
 pub fn is_property(schema: &str, name: &str) -> bool {
     REMOVED.iter().any(|it| matches!(it, Properties(known, names) if *known == schema && has(names, name)))
+}
+
+pub fn is_argument(of: &str, name: &str) -> bool {
+    REMOVED.iter().any(|it| matches!(it, Argument(known, argument) if (*known, *argument) == (of, name)))
 }
 
 pub fn is_schema(name: &str) -> bool {

@@ -14,7 +14,6 @@ use std::process::Stdio;
 
 use base64::Engine as _;
 use platformd::api::routes;
-use platformd::testkit::has_programs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -294,36 +293,6 @@ fn sets_secrets_together_and_names_their_apps() {
     );
     cluster.take("out", "two");
     cluster.expect(&format!("secret set --from-file /shop/db={MARKED}"), 2, "cannot read the file");
-}
-
-#[test]
-fn asks_on_a_terminal_before_it_restarts_an_app_with_a_volume() {
-    if !has_programs(&["script"]) {
-        return;
-    }
-    let mut cluster = Cluster::new();
-    cluster.start_master();
-    cluster.set("/shop/db", "one");
-    let mut app = cluster.app();
-    app["container"] = json!({"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]});
-    apply(&cluster.api, "/shop/db", &app);
-    let on_terminal = |flag: &str, answer: &str| {
-        let line = format!(
-            "printf two | {} secret set /shop/db --url {} {flag}",
-            crate::spawned::binary().display(),
-            cluster.api
-        );
-        let mut script = std::process::Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]).env("XDG_CONFIG_HOME", crate::spawned::NO_CONFIG_HOME);
-        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut keyboard = child.stdin.take().unwrap();
-        keyboard.write_all(answer.as_bytes()).unwrap();
-        String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
-    };
-    let declined = on_terminal("", "n\n");
-    assert!(declined.contains("restarts /shop/db") && declined.contains("nothing was changed"), "{declined}");
-    assert!(on_terminal("", "y\n").contains("/shop/db: changed"));
-    assert!(!on_terminal("--yes", "").contains("[y/N]"));
 }
 
 #[test]

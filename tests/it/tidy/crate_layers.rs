@@ -26,7 +26,7 @@ const API_LAYERS: &[&[&str]] = &[
 const CLI_LAYERS: &[&[&str]] = &[
     &["exit", "ExitError", "exit_code", "disk_advice"],
     &["output", "OutputFormat"],
-    &["client", "MasterAddress", "MasterClient"],
+    &["client", "ChangeAddress", "Consent", "MasterAddress", "MasterClient"],
     &[
         "args",
         "EventFlags",

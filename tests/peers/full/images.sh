@@ -183,7 +183,7 @@ check_restore() {
     wait_for 60 "status names the image" has_problem image_missing
     expect_match "status names the image to push again" "*/site/web: no reachable master has its image $first_image*" platformd status
     wait_for 60 "the agents are back" has_count 2 agents '"status": "ready"'
-    quietly platformd brake release --force
+    quietly platformd brake release --yes
     remove_images_of_agents
     expect_failure "an agent without the image says what to do" '*deploy it again*' platformd start site
     echo Hello >index.html

@@ -166,7 +166,7 @@ check_new_postgres() {
     get shop.example.com/orders --data spoon >>"$dir/confirmed"
     get shop.example.com/orders >"$dir/orders"
     expect "the new version has all $(wc -l <"$dir/confirmed") confirmed orders" "" missing_orders
-    quietly platformd rollback shop --include db
+    quietly platformd rollback shop --include db --yes
     expect_match "the rollback returns to the old files" "1 teapot*cup-*" get shop.example.com/orders
     expect "which lack later orders" 0 count_matching spoon get shop.example.com/orders
 }

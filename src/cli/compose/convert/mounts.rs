@@ -102,14 +102,6 @@ impl<'a> Draft<'a> {
         let mode = if is_read_only { "RO" } else { "RW" };
         let octal = |mode: Option<u32>| mode.map(|mode| format!("{mode:04o}"));
         let name = target.trim_start_matches('/');
-        let mut mounted = self.current.iter().flat_map(|it| it.project_volumes());
-        if let Some((earlier, _)) = mounted.find(|(_, volume)| volume.container_path == target)
-            && !matches!(&source, Source::Directory(directory, _) if directory == earlier)
-        {
-            origin.warn(format!(
-                "{target} no longer gets the directory '{earlier}' of the project's volume; its data stays there"
-            ));
-        }
         let inner = points.iter().filter_map(|(path, is_file)| {
             Some((Path::new(path).strip_prefix(&target).ok()?.to_owned(), *is_file))
         });

@@ -1,37 +1,87 @@
 //! Finds the writers that lose a directory, or have to share it.
 
-use crate::domain::{AppId, AppVersion, Hazard, HazardKind, RunSpec};
+use std::collections::BTreeMap;
+
+use super::{ChangedApp, deleted_apps};
+use crate::domain::{
+    AppId, AppVersion, DataMount, Hazard, HazardKind, Plan, Retention, RunSpec, SpecVersion, VolumeStatus,
+};
 use crate::state::ClusterState;
 
-/// A directory at another path counts as taken, since the program looks for its data where it was.
-pub(super) fn taken(before: &ClusterState, old: &AppVersion, new: &AppVersion) -> Vec<Hazard> {
-    let app = &old.app;
-    let kept = new.spec.data_mounts();
-    let mut lost = old.spec.data_mounts();
-    lost.retain(|mount| mount.is_written && !kept.iter().any(|other| other.is_same_place(mount)));
-    let has_run =
-        || before.apps.get(app).is_some_and(|row| row.last_good.is_some()) || !before.data_of(app).is_empty();
-    // A migration works on the directories of others.
-    if lost.is_empty() || old.is_migration() || !has_run() {
-        return Vec::new();
+/// Compares each new definition with the one that has written the data. That of a new app may have been deleted, earlier or,
+/// under another name, by this request.
+pub(super) fn taken(before: &ClusterState, changed: &[ChangedApp<'_>], plan: &Plan) -> Vec<Hazard> {
+    let mut deleted: BTreeMap<(&str, &str), &AppVersion> = BTreeMap::new();
+    for old in deleted_apps(plan).filter_map(|app| before.current(app)) {
+        let written = old.spec.data_mounts().into_iter().filter(|mount| mount.is_written);
+        deleted.extend(written.map(|mount| ((old.app.parent(), mount.path), old)));
     }
-    let describe = |path: &str, directory: &str| match kept.iter().find(|other| other.path == path) {
-        Some(other) => format!(
-            "{app} would start without its data in '{directory}', since {path} becomes '{}'",
-            other.directory
-        ),
-        None => format!("{app} would start without its data in '{directory}', which is taken from {path}"),
+    let mut found = Vec::new();
+    for (old, new) in changed.iter().filter_map(|it| Some((it.old, it.new?))) {
+        let renamed = || {
+            new.spec.data_mounts().iter().find_map(|it| deleted.get(&(new.app.parent(), it.path)).copied())
+        };
+        let writer = match old.or_else(renamed) {
+            Some(old) => Some(old).filter(|old| has_run(before, &old.app)),
+            None => deleted_writer(before, &new.app),
+        };
+        // A migration works on the directories of others.
+        found.extend(writer.filter(|it| !it.is_migration()).into_iter().flat_map(|it| lost(before, it, new)));
+    }
+    found
+}
+
+fn has_run(state: &ClusterState, app: &AppId) -> bool {
+    state.apps.get(app).is_some_and(|row| row.last_good.is_some()) || !state.data_of(app).is_empty()
+}
+
+/// The last definition of a deleted app, while a volume has its data.
+fn deleted_writer<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a AppVersion> {
+    let stored = state.versions.range_from(&(app.clone(), SpecVersion::default()));
+    let (_, last) = stored.take_while(|((id, _), _)| id == app).last()?;
+    let has_data = state.persistent_volumes(Some(&last.volume_owner()?)).iter().any(|it| {
+        it.status != VolumeStatus::Purging
+            && state.retention(&it.agent, &it.instance) != Some(Retention::Discarded)
+    });
+    has_data.then_some(&**last)
+}
+
+/// A directory at another path counts as taken, since the program looks for its data where it was, unless it has had that path
+/// before.
+fn lost(state: &ClusterState, old: &AppVersion, new: &AppVersion) -> Vec<Hazard> {
+    let (app, mounts) = (&new.app, new.spec.data_mounts());
+    let has_had = |mount: &DataMount<'_>| {
+        let mut earlier = state.app_versions(&old.app).flat_map(|(_, it)| it.spec.data_mounts());
+        earlier.any(|it| it.is_same_place(mount))
     };
-    lost.iter().map(|mount| HazardKind::StartsEmpty.of(app, describe(mount.path, mount.directory))).collect()
+    let describe = |mount: &DataMount<'_>| {
+        let DataMount { path, directory, .. } = *mount;
+        // The volume of an instance is always in its sandbox, too.
+        let moved = mounts.iter().find(|it| it.directory == directory && it.path != directory);
+        let without = format!("{app} would start without its data in '{directory}'");
+        Some(match (moved, mounts.iter().find(|it| it.path == path)) {
+            _ if mounts.iter().any(|it| it.is_same_place(mount)) => return None,
+            (_, Some(other)) => format!("{without}, since {path} gets '{}' instead", other.directory),
+            (Some(moved), None) if !old.spec.data_mounts().iter().any(|it| it.is_same_place(moved)) => {
+                let to = Some(moved).filter(|it| !has_had(it))?.path;
+                format!(
+                    "{app} would get its data in '{directory}' at {to} instead of {path}, and start empty unless it looks there"
+                )
+            }
+            (_, None) => format!("{without}, since nothing is mounted at {path}"),
+        })
+    };
+    let written = old.spec.data_mounts().into_iter().filter(|mount| mount.is_written);
+    written.filter_map(|mount| Some(HazardKind::StartsEmpty.of(app, describe(&mount)?))).collect()
 }
 
 /// The hazard of letting `spec` have up to `count` instances. A writer that has had as many is taken to be made for that.
 pub fn second_writer(state: &ClusterState, app: &AppId, spec: &RunSpec, count: u32) -> Option<Hazard> {
     let (directory, remedy) = if spec.lifecycle.stays_on_agent {
-        (spec.written_host_path(), "an upgradeStrategy with a maximumOverCapacity above 0")
+        (spec.written_host_path(), "scale it with --yes, and all instances share its agent")
     } else {
         let directory = spec.written_directories().next().filter(|_| spec.is_exclusive_writer());
-        (directory, "'x-platformd: {overlap: true}'")
+        (directory, "give it 'x-platformd: {overlap: true}'")
     };
     let directory = directory.filter(|_| count > 1)?;
     let shares_data = |it: &RunSpec| it.writes_project_data() || it.lifecycle.stays_on_agent;
@@ -41,7 +91,7 @@ pub fn second_writer(state: &ClusterState, app: &AppId, spec: &RunSpec, count: u
     let mut earlier = writers.map(|it| it.instances).chain(policy.map(|policy| policy.max));
     let message = format!(
         "{count} instances of {app} would write to '{directory}' at once, which corrupts a database; \
-         if the service is made for that, give it {remedy}"
+         if the service is made for that, {remedy}"
     );
     earlier.all(|had| had < count).then(|| HazardKind::SecondWriter.of(app, message))
 }

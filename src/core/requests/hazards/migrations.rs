@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ChangedApp;
-use crate::domain::{ActionKind, AppId, Hazard, HazardKind, Plan};
+use super::{ChangedApp, deleted_apps};
+use crate::domain::{AppId, Hazard, HazardKind, Plan};
 use crate::responses::projects::is_stopped;
 use crate::state::{ClusterState, InstanceRow};
 
@@ -11,14 +11,9 @@ pub(super) fn interrupted(
     before: &ClusterState,
     after: &ClusterState,
     changed: &[ChangedApp<'_>],
+    plan: &Plan,
 ) -> Vec<Hazard> {
-    let deployments = after.deployments.changes_since(&before.deployments);
-    let no_plan = Plan::default();
-    let started = deployments.iter().find_map(|it| it.after.filter(|_| it.before.is_none()));
-    let plan = started.map_or(&no_plan, |row| &row.plan);
-    // A release deletes apps only in its last steps.
-    let deleted = plan.steps.iter().flat_map(|step| &step.actions).filter(|it| it.kind == ActionKind::Stop);
-    let mut ended: BTreeSet<&AppId> = deleted.map(|action| &action.app).collect();
+    let mut ended: BTreeSet<&AppId> = deleted_apps(plan).collect();
     let is_working =
         |row: &InstanceRow| row.task.as_ref().is_some_and(|it| it.is_live() && !it.is_stopping());
     for row in after.instances.changes_since(&before.instances) {

@@ -101,17 +101,11 @@ async fn running_migration_is_named_only_within_the_scope() {
     ann.run(with(container("/shop/data/db"), "/container/volumes", volumes)).await;
     let migration = with(container("/shop/migrate"), "/completion", json!("required"));
     ann.run(with(migration, "/dependencies", json!(["/shop/data/db"]))).await;
-    for (name, scope, expected) in
-        [("all", "/shop", json!("/shop/migrate")), ("data", "/shop/data", Value::Null)]
-    {
-        let viewer = ann.client(name, "viewer", Some(scope)).await;
-        for uri in ["/v1/app-data", "/v1/app-data?app=/shop/data/db"] {
-            let db = &viewer.get(uri).await.expect_status(200).json()["apps"][0];
-            assert_eq!(
-                (&db["app"], &db["runningMigration"]),
-                (&json!("/shop/data/db"), &expected),
-                "{scope} {uri}"
-            );
-        }
-    }
+    let deployer = ann.client("data", "deployer", Some("/shop/data")).await;
+    let refusal =
+        deployer.put("/v2/apps/shop/data/db", json!({"instances": 0})).await.expect_status(422).text;
+    assert!(
+        refusal.contains("the migration of another group") && !refusal.contains("/shop/migrate"),
+        "{refusal}"
+    );
 }

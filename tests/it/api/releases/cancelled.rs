@@ -20,7 +20,9 @@ impl Shop {
     pub(super) async fn undo_with(&mut self, query: &str, status: u16) {
         let api = self.api();
         let deployment = &self.cluster.state.deployments.values().next().unwrap().id;
-        api.delete(&format!("/v2/deployments/{deployment}?{query}")).await.expect_status(status);
+        api.delete(&format!("/v2/deployments/{deployment}?{query}&accept=interruptsMigration,startsEmpty"))
+            .await
+            .expect_status(status);
         self.cluster.state = (*api.state()).clone();
         self.settle(None);
     }
@@ -267,7 +269,7 @@ async fn stopped_service_starts_after_its_migration_or_its_rollback() {
 #[tokio::test]
 async fn project_that_was_stopped_during_its_migration_starts_with_it() {
     let mut shop = migrating_shop("").await;
-    let warning = "/shop/migrate is running, and is stopped before it has finished";
+    let warning = "/shop/migrate is running, and would be stopped before it has finished";
     let abort = |shop: &mut Shop| {
         for service in ["web", "migrate"] {
             (0..10).for_each(|_| shop.step());

@@ -283,15 +283,15 @@ async fn warns_of_each_request_that_downgrades_a_database() {
 }
 
 #[tokio::test]
-async fn undo_warns_of_the_database_that_it_keeps_and_the_migration_that_it_stops() {
+async fn undo_asks_before_it_stops_a_migration_and_names_the_database_that_it_keeps() {
     let mut shop = shop_before_migration().await;
     shop.run_until_migration();
     let deployment = &shop.cluster.state.deployments.values().next().unwrap().id;
-    let response = shop.api().delete(&format!("/v2/deployments/{deployment}?keepWriters=true")).await;
-    let warnings = format!("{:?}", response.headers.get_all("warning").iter().collect::<Vec<_>>());
-    for part in ["/shop/db is not rolled back", "/shop/migrate is running, and is stopped"] {
-        assert!(warnings.contains(part), "{warnings}");
-    }
+    let undo = format!("/v2/deployments/{deployment}?keepWriters=true");
+    let refusal = shop.api().delete(&undo).await.expect_status(422);
+    assert!(refusal.text.contains("/shop/migrate is running, and would be stopped"), "{}", refusal.text);
+    let response = shop.api().delete(&format!("{undo}&accept=interruptsMigration")).await;
+    assert!(response.header("warning").contains("/shop/db is not rolled back"), "{:?}", response.headers);
 }
 
 #[tokio::test]

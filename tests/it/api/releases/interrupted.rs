@@ -6,11 +6,11 @@ use super::lifecycle::migrating_shop;
 use super::outcomes::define_in_json;
 use super::*;
 
-const ABORT: &str = "/shop/migrate is running, and is stopped before it has finished";
+const ABORT: &str = "/shop/migrate is running, and would be stopped before it has finished";
 
 #[tokio::test]
-async fn warns_before_a_database_stops_under_its_running_migration() {
-    const WARNING: &str = "/shop/db goes down while the migration /shop/migrate is running";
+async fn asks_before_a_database_stops_under_its_running_migration() {
+    const WARNING: &str = "/shop/db would go down while the migration /shop/migrate is running";
     for (line, warns) in [
         ("stop shop/db --force", true),
         ("restart shop/db --force", true),
@@ -21,7 +21,7 @@ async fn warns_before_a_database_stops_under_its_running_migration() {
         ("stop shop --force", false),
     ] {
         let mut shop = migrating_shop("").await;
-        let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
+        let text = shop.expect(&format!("{line} -d --yes"), &["exit 0"]).await;
         assert_eq!(text.contains(WARNING), warns, "{line}: {text}");
 
         let mut shop = Shop::released().await;
@@ -32,13 +32,11 @@ async fn warns_before_a_database_stops_under_its_running_migration() {
 
 #[tokio::test]
 async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migration() {
-    const WARNING: &str = "/shop/db goes down while the migration /shop/migrate is running";
+    const WARNING: &str = "/shop/db would go down while the migration /shop/migrate is running";
     let mut shop = migrating_shop("").await;
     let (db, before) = (shop.live("db").remove(0).task.unwrap().id, shop.cluster.state.index);
     if has_programs(&["script"]) {
-        for line in
-            ["stop shop/db", "scale shop/db 0", "delete shop/db", "restart shop/db", &format!("restart {db}")]
-        {
+        for line in ["stop shop/db", "scale shop/db 0", "restart shop/db", &format!("restart {db}")] {
             let text = shop.expect(&format!("tty {line} -d"), &[WARNING, "exit 1"]).await;
             assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
         }
@@ -47,11 +45,7 @@ async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migrat
 }
 
 #[tokio::test]
-async fn asks_on_a_terminal_before_a_running_migration_is_stopped() {
-    const QUESTION: &str = "/shop/migrate is running, and would be interrupted";
-    if !has_programs(&["script"]) {
-        return;
-    }
+async fn refuses_to_stop_a_running_migration_without_consent() {
     for line in [
         "stop shop --force",
         "restart shop --force",
@@ -65,13 +59,13 @@ async fn asks_on_a_terminal_before_a_running_migration_is_stopped() {
         let mut shop = migrating_shop("").await;
         let (task, before) = (shop.live("migrate").remove(0).task.unwrap().id, shop.cluster.state.index);
         let line = line.replace("TASK", task.as_str());
-        shop.expect(&format!("tty {line} -d"), &[QUESTION, "[y/N]", "exit 1"]).await;
+        shop.expect(&format!("unasked {line} -d"), &[ABORT, "--yes", "exit 1"]).await;
         assert_eq!(shop.cluster.state.index, before, "{line}");
-        shop.expect(&format!("tty {line} -d --yes"), &["exit 0"]).await;
+        shop.expect(&format!("{line} -d --yes"), &["exit 0"]).await;
         assert_ne!(shop.cluster.state.index, before, "{line}");
     }
-    let mut shop = Shop::released().await;
-    shop.expect("tty restart shop/migrate -d", &["exit 0"]).await;
+    Shop::released().await.expect("restart shop/migrate -d", &["exit 0"]).await;
+    migrating_shop("").await.expect("unasked delete shop --purge -d", &["exit 0"]).await;
 }
 
 #[tokio::test]
@@ -95,18 +89,6 @@ async fn says_once_that_a_running_migration_is_stopped() {
     for line in ["stop shop/migrate", "delete shop/migrate"] {
         let text = Shop::released().await.expect(&format!("{line} -d"), &["exit 0"]).await;
         assert!(!text.contains(ABORT), "{line}: {text}");
-    }
-}
-
-#[tokio::test]
-async fn says_that_deleting_a_migration_ends_the_wait_for_it() {
-    if !has_programs(&["script"]) {
-        return;
-    }
-    let mut shop = migrating_shop("").await;
-    for (name, has_waiting) in [("shop/migrate", true), ("shop", false), ("shop/db", false)] {
-        let text = shop.expect(&format!("tty delete {name} -d"), &["[y/N]", "exit 1"]).await;
-        assert_eq!(text.contains("no longer wait for it"), has_waiting, "{text}");
     }
 }
 
@@ -193,7 +175,7 @@ async fn replaced_migration_stops_before_the_databases_that_it_needs() {
         let mut shop = Shop::seeding("").await;
         shop.edit(3, "DB=2");
         let text = shop.expect(&format!("{line} -d"), &["/shop/seed is running", "exit 0"]).await;
-        assert!(!text.contains("goes down"), "{line}: {text}");
+        assert!(!text.contains("would go down"), "{line}: {text}");
         shop.pass_with_stops_of(&[]);
         assert_eq!(["seed", "db", "index"].map(|it| shop.is_stopping(it)), [true, false, false], "{line}");
         shop.pass_with_stops_of(&["seed"]);
@@ -229,7 +211,7 @@ async fn new_migration_does_not_run_beside_an_earlier_one_that_needs_it() {
 #[tokio::test]
 async fn warns_of_a_database_that_a_running_migration_needs_through_another_app() {
     let mut shop = Shop::seeding("").await;
-    let warning = "/shop/db goes down while the migration /shop/seed is running";
+    let warning = "/shop/db would go down while the migration /shop/seed is running";
     shop.expect("stop shop/db --force -d", &[warning, "exit 0"]).await;
 }
 

@@ -101,7 +101,7 @@ async fn app_waits_unless_it_can_use_all_its_earlier_volumes() {
         let (mut shop, volumes) = Shop::with_database(2).await;
         shop.change("delete shop/db", &[]).await;
         shop.write("db.json", &definition);
-        shop.expect("deploy db.json -d", &[reason]).await;
+        shop.expect("deploy db.json --yes -d", &[reason]).await;
         assert_eq!((shop.run_agent(), shop.volumes()), (0, volumes));
         shop.expect("status", &[reason]).await;
         shop.expect("explain shop/db", &[reason]).await;

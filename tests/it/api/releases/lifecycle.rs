@@ -263,7 +263,11 @@ async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
         let mut shop = migrating_shop(NEW_SERVICE).await;
         let web = shop.live("web").remove(0).task.unwrap().id;
         let text = shop.expect(&format!("rollback shop/{service} -d"), &["/shop/new is not started"]).await;
-        assert_eq!(text.contains("/shop/migrate is running, and is stopped"), service == "migrate", "{text}");
+        assert_eq!(
+            text.contains("/shop/migrate is running, and would be stopped"),
+            service == "migrate",
+            "{text}"
+        );
         assert_eq!(text.contains("/shop/web is rolled back, too"), service == "migrate", "{text}");
         assert!(!text.contains("keeps its new definition"), "{text}");
         if service == "web" {
@@ -347,7 +351,8 @@ async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_
 #[tokio::test]
 async fn deploy_warns_before_it_aborts_a_migration() {
     let mut shop = migrating_shop("").await;
-    let (running, warning) = (shop.live("migrate").remove(0), "/shop/migrate is running, and is stopped");
+    let (running, warning) =
+        (shop.live("migrate").remove(0), "/shop/migrate is running, and would be stopped");
     assert!(!shop.expect("deploy . --dry-run", &["exit 0"]).await.contains(warning));
     shop.edit(3, "");
     shop.expect("deploy . --dry-run", &[warning]).await;
@@ -409,7 +414,7 @@ async fn rollback_of_one_service_names_those_whose_upgrade_it_cancels() {
 #[tokio::test]
 async fn aborted_migration_is_not_called_finished() {
     let mut shop = migrating_shop("").await;
-    shop.change("rollback shop", &["is stopped before it has finished"]).await;
+    shop.change("rollback shop", &["would be stopped before it has finished"]).await;
 
     let commands = ["status", "status shop", "explain shop/migrate", "wait shop/migrate"];
     for (command, exit) in commands.into_iter().zip(["exit 0", "exit 0", "exit 0", "exit 6"]) {

@@ -50,7 +50,11 @@ async fn accepts_a_shared_env_file_and_names_overlap_for_replicas() {
     let web = "  web: {image: web, scale: 3, volumes: ['data:/uploads']";
     let mut shop = Shop::of(&format!("{services}{web}}}"));
     shop.write("keys.env", &(0..30).map(|at| format!("KEY_{at}=value-{at}\n")).collect::<String>());
-    shop.change("deploy .", &["compose.yaml:13: volumes: ties all 3 replicas", "overlap: true"]).await;
+    shop.change(
+        "deploy . --yes",
+        &["Hazard: 3 instances", "compose.yaml:13: volumes: ties all 3 replicas", "overlap: true"],
+    )
+    .await;
     assert_eq!(shop.variable("s8", "KEY_29"), "value-29");
     shop.define(&format!("{services}{web}, x-platformd: {{overlap: true}}}}"));
     assert!(!shop.begin(1).await.contains("ties all"));

@@ -43,8 +43,8 @@ const COMMANDS: [&str; 36] = [
     "rollback shop/worker",
     "stop shop/worker --force",
     "start shop/worker --force",
-    "delete shop/web --yes",
-    "delete shop/worker --yes",
+    "delete shop/web",
+    "delete shop/worker",
     "stop shop/db --force",
     "update shop/db -e MODE=fast --force",
     "update shop/migrate -e MODE=fast --force",
@@ -338,7 +338,7 @@ impl Sequence {
         let line = line.replace("deploy .", if self.is_json { "deploy shop.json" } else { "deploy ." });
         self.may_lose_db &=
             !self.is_migrating() || self.shop.cluster.state.app_deployments(&id("db")).next().is_some();
-        let text = self.shop.expect(&format!("{line} -d"), &[]).await;
+        let text = self.shop.expect(&format!("{line} -d --yes"), &[]).await;
         self.read(&text);
         self.was_web_deleted |= !self.shop.has("web");
         let is_clear =
@@ -349,7 +349,13 @@ impl Sequence {
     async fn request(&mut self, method: &str, path: &str, body: Value) -> Result<(), String> {
         let api = self.shop.api();
         let headers = [("content-type", "application/json")];
-        let response = api.send_text(method, path, &headers, &body.to_string()).await;
+        let mut response = api.send_text(method, path, &headers, &body.to_string()).await;
+        if response.text.contains("?accept=") {
+            self.read(&response.text);
+            let separator = if path.contains('?') { '&' } else { '?' };
+            let path = format!("{path}{separator}accept=startsEmpty,interruptsMigration");
+            response = api.send_text(method, &path, &headers, &body.to_string()).await;
+        }
         self.shop.cluster.state = (*api.state()).clone();
         // Marathon's responses have warnings only in a header.
         response.headers.get_all("warning").iter().for_each(|warning| self.read(warning.to_str().unwrap()));
@@ -367,7 +373,7 @@ impl Sequence {
         let warnings = ["writes data, which stays as it is", "runs in an earlier version"];
         self.last_on_data
             .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
-        self.may_lose_db |= response.contains("/shop/db goes down");
+        self.may_lose_db |= response.contains("/shop/db would go down");
         for migration in MIGRATIONS {
             if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
             {

@@ -145,7 +145,7 @@ async fn cancel_stops_the_first_start_of_a_migration() {
         (0..rounds).for_each(|_| shop.step());
         let api = shop.api();
         let start = api.state().deployments.values().next().unwrap().id.clone();
-        api.delete(&format!("/v2/deployments/{start}")).await.expect_status(200);
+        api.delete(&format!("/v2/deployments/{start}?accept=interruptsMigration")).await.expect_status(200);
         shop.cluster.state = (*api.state()).clone();
         shop.settle(None);
         assert_eq!(shop.migration(), ("migrate 2".to_owned(), 0), "{rounds}");

@@ -97,7 +97,7 @@ async fn deleting_the_migration_ends_the_wait() {
     shop.run(&["migrate"]);
     assert_eq!(shop.task("web"), None);
 
-    shop.0.delete("/v2/apps/shop/migrate").await.expect_status(200);
+    shop.0.delete("/v2/apps/shop/migrate?accept=interruptsMigration").await.expect_status(200);
     shop.run(&[]);
     assert_eq!(shop.images("web"), ["web:1"]);
 }

@@ -16,7 +16,7 @@ async fn two_versions_of_a_migration_never_run_at_once() {
             shop.report("migrate", TaskState::Failed, Vec::new());
         }
         let body = json!({"definitions": [{"id": "/shop", "apps": [migration("2")]}]});
-        shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
+        shop.0.post("/v1/definitions?force=true&accept=interruptsMigration", body).await.expect_status(200);
         for _ in 0..3 {
             shop.run_watching(&["migrate"], |state| {
                 assert!(state.app_instances(&id("migrate")).filter(|row| row.is_live()).count() <= 1);
@@ -36,7 +36,7 @@ async fn cancelled_upgrade_of_a_migration_runs_only_when_it_is_repeated() {
     shop.start("migrate");
     let earlier = shop.0.state().app_instances(&id("migrate")).next().unwrap().id.clone();
     let body = json!({"definitions": [{"id": "/shop", "apps": [unlimited_migration("2")]}]});
-    shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
+    shop.0.post("/v1/definitions?force=true&accept=interruptsMigration", body).await.expect_status(200);
     let (state, now) = (shop.0.state(), shop.now());
     let (stops, _) = advance_deployments(&state, &Default::default(), now, now, &mut RandomIds);
     stops.into_iter().for_each(|command| shop.0.record(command));
@@ -59,7 +59,7 @@ async fn late_end_of_a_broken_version_leaves_its_successor_finished() {
     let broken = shop.task("migrate").unwrap();
     shop.replace_agent();
     let body = json!({"definitions": [{"id": "/shop", "apps": [unlimited_migration("2")]}]});
-    shop.0.post("/v1/definitions?force=true", body).await.expect_status(200);
+    shop.0.post("/v1/definitions?force=true&accept=interruptsMigration", body).await.expect_status(200);
     shop.start("migrate");
     shop.report("migrate", TaskState::Finished, Vec::new());
 

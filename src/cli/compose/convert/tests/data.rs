@@ -81,8 +81,6 @@ volumes:
         2,
         "{errors:#?}"
     );
-    let renamed = shop.convert(&text.replace("./data:", "./rows:")).1;
-    expect_lines(&renamed.warnings, &[(2, "no longer gets the directory 'local-data'")]);
     fs::remove_file(shop.dir.path().join("shop/app.conf")).unwrap();
     shop.refuses(text, &[(2, "app.conf does not exist")]);
 }
@@ -167,13 +165,13 @@ fn expect_directory(shop: &mut Shop, text: &str, directory: &str, warnings: &[(u
 
 #[test]
 fn follows_the_name_of_a_volume() {
-    let (shop, left) = (&mut Shop::new(), (2, "no longer gets"));
+    let shop = &mut Shop::new();
     expect_directory(shop, &database("db", "name: pg16"), "db", &[]);
     shop.refuses(&database("db", "name: pg17, external: true"), &[(4, "--directory named-pg17")]);
-    expect_directory(shop, &database("db", "name: pg17"), "named-pg17", &[left, (4, "set 'name: pg16'")]);
+    expect_directory(shop, &database("db", "name: pg17"), "named-pg17", &[(4, "set 'name: pg16'")]);
     expect_directory(shop, &database("db", "name: pg17"), "named-pg17", &[]);
-    expect_directory(shop, &database("rows", "name: pg16, external: true"), "db", &[left]);
-    expect_directory(shop, &database("rows", "name: pg18"), "rows", &[left]);
+    expect_directory(shop, &database("rows", "name: pg16, external: true"), "db", &[]);
+    expect_directory(shop, &database("rows", "name: pg18"), "rows", &[]);
 }
 
 #[test]
@@ -191,7 +189,7 @@ fn finds_directories_without_a_recorded_name() {
     let shop = &mut Shop::new();
     shop.cluster.directories.insert("bd".to_owned(), None);
     expect_directory(shop, &database("db", ""), "db", &[(4, "set 'name: bd'")]);
-    expect_directory(shop, &database("db", "name: bd"), "bd", &[(2, "no longer gets")]);
+    expect_directory(shop, &database("db", "name: bd"), "bd", &[]);
 }
 
 #[test]
