@@ -13,6 +13,7 @@ mod clock;
 mod clocks;
 mod common;
 mod conformance;
+mod data_guard;
 mod deployments;
 mod discovery;
 mod drain;
