@@ -117,13 +117,15 @@ fn drain(cluster: &mut TestCluster, is_overdue: bool) {
 }
 
 /// Whether it keeps its image, its attempts, and whether it stays on its agent.
-fn care(spec: &RunSpec) -> (bool, Option<u32>, bool) {
+type Care = (bool, Option<u32>, bool);
+
+fn care(spec: &RunSpec) -> Care {
     (spec.upgrade.options.keeps_image(), spec.max_attempts(), spec.lifecycle.stays_on_agent)
 }
 
-const NONE: (bool, Option<u32>, bool) = (false, None, false);
+const NONE: Care = (false, None, false);
 
-fn defaults() -> Vec<(Value, (bool, Option<u32>, bool))> {
+fn defaults() -> Vec<(Value, Care)> {
     let stateless = || with_volumes(&json!([]));
     let mut pulled = resident();
     pulled["container"]["docker"]["forcePullImage"] = json!(true);
@@ -222,7 +224,7 @@ fn app_with_a_host_path_runs_once_and_only_on_its_agent() {
     let mut cluster = running(&on_host());
     let settle = |cluster: &mut TestCluster, expected: [usize; 2]| {
         cluster.settle_with(|state| {
-            assert!(state.app_instances(&id()).filter(|row| row.is_live()).count() <= 1)
+            assert!(state.app_instances(&id()).filter(|row| row.is_live()).count() <= 1);
         });
         assert_eq!(by_agent(cluster, APP), expected);
     };
