@@ -79,11 +79,12 @@ pub(super) async fn announce_deletion(
         shared.filter(|it| !deleted_projects.contains(&it.app)).map(|it| (&it.id, it)).collect();
     kept.extend(shared.into_values().cloned());
     if !kept.is_empty() {
-        print_note(&format!(
-            "the data stays in {}, and deploying again takes it back; a volume that has a backup stays only for the agent's \
-             --volume-retention",
-            name_volumes(&kept)
-        ));
+        print_note(&format!("the data stays in {}, and deploying again takes it back", name_volumes(&kept)));
+        if kept.iter().any(|it| it.backup.as_ref().is_some_and(|backup| backup.latest.is_some())) {
+            print_note(
+                "a volume with a backup stays only for the agent's --volume-retention; back it up first to keep the latest writes",
+            );
+        }
     }
     Ok((!kept.is_empty() || !purged.is_empty(), purged))
 }
