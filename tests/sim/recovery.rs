@@ -179,7 +179,8 @@ impl<'a> Cluster<'a> {
         self.advance(5_000)?;
 
         self.frozen = None;
-        self.request("POST", "/v1/brake/release".to_owned(), None)?;
+        // `/db` has been upgraded since the backup.
+        self.request("POST", "/v1/brake/release?accept=olderVersion".to_owned(), None)?;
         self.settle()?;
         // Agents list their volumes to each new leader.
         self.restart(REBUILT)?;
