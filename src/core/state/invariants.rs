@@ -123,7 +123,9 @@ fn check_references(state: &ClusterState, broken: &mut Vec<String>) {
             broken.push(format!("unknown agent {agent} is draining"));
         }
         let desired = state.live_instances_on(agent).filter(|row| row.goal == Goal::Running);
-        let staying = desired.filter(|row| !row.is_relocating() && !state.stays_with_data(row));
+        // As in `apply`, data and the limited runs of a migration stay.
+        let moving = desired.filter(|row| !state.stays_with_data(row) && state.max_attempts(row).is_none());
+        let staying = moving.filter(|row| !row.is_relocating());
         broken.extend(staying.map(|row| format!("instance {} stays on draining agent {agent}", row.id)));
     }
     for row in state.apps.values().filter(|row| state.current(&row.id).is_none()) {

@@ -141,9 +141,9 @@ async fn change_during_faults(operator: &Operator, latest: &Cell<u64>, phase: &C
         latest.set(latest.get() + 1);
         let (path, body) = match draw(8) {
             0..=2 => ("/v1/definitions", release(latest.get(), 1, 0)),
-            3 => ("/v1/definitions?force=true", release(latest.get(), 1, 0)),
+            3 => ("/v1/definitions?force=true&accept=interruptsMigration", release(latest.get(), 1, 0)),
             4 => ("/v1/definitions", release(latest.get(), 1, 1)),
-            5 => ("/v1/projects/shop/rollback?force=true", json!({})),
+            5 => ("/v1/projects/shop/rollback?force=true&accept=interruptsMigration", json!({})),
             6 => ("/v1/restart", json!({"apps": [WEB]})),
             _ => {
                 let (state, web) = (operator.oracle.state(), AppId::parse(WEB).expect("an id"));
