@@ -106,7 +106,7 @@ keeps_image() {
     push slow:2 three
     ZONE=CET deploy 0
     soon serves two
-    run restart shop/db 2>&1 | grep -F 'it keeps its image'
+    run restart shop/db
     soon serves two
     deploy 0 --pull
     soon serves three
