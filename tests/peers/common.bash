@@ -150,13 +150,13 @@ prepare_cluster() {
 start_master() { # start_master [FLAG...]
     prepare_cluster
     start_role master "$@"
-    wait_until_ready
+    wait_until_ready "$api_address"
 }
 # shellcheck disable=SC2120
 start_dev() { # start_dev [FLAG...]
     prepare_cluster
     start_role dev "$@"
-    wait_until_ready
+    wait_until_ready "$api_address"
 }
 # shellcheck disable=SC2120
 start_agent() { start_role agent "$@"; } # start_agent [NAME] [FLAG...]
@@ -172,9 +172,10 @@ start_masters() { # start_masters COUNT [FLAG...]
     for n in $(seq "$1"); do
         start_role master "master$n" --http "${apis[n]}" --cluster "${clusters[n]}" --masters "$cluster_address" "${@:2}"
     done
-    wait_until_ready
+    # A majority answers requests before the last master has learned that it is a member.
+    for n in $(seq "$1"); do wait_until_ready "${apis[n]}"; done
 }
-wait_until_ready() { wait_for 60 "the cluster is ready" curl -fsS --max-time 10 "http://$api_address/ready"; }
+wait_until_ready() { wait_for 60 "$1 is ready" curl -fsS --max-time 10 "http://$1/ready"; } # wait_until_ready ADDRESS
 wait_for_agents() { wait_for 60 "$1 agents are ready" has_ready_agents "$1"; } # wait_for_agents COUNT
 has_ready_agents() { [ "$("$binary" agents list -o json | grep -c '"status": "ready"')" = "$1" ]; }
 

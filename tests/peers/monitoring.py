@@ -105,6 +105,7 @@ def start_cluster():
         start(f"agent{n}", platformd, "agent", "--data-dir", f"{directory}/agent{n}", "--http", "127.0.0.1:0", "--masters", masters,
               "--hostname", f"127.0.0.{n + 1}", "--runtime", "process", "--dns", "off",
               "--proxy", "off" if n else "127.0.0.1")
+    until("three masters", lambda: all(send(port, "GET", "/ready")["ready"] for port in http_ports))
     until("three agents", lambda: api("GET", "/v1/status")["agents"].get("ready") == 3)
 
 

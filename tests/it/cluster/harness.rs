@@ -37,6 +37,13 @@ pub struct Cluster {
     pub prelude: String,
 }
 
+/// A majority answers requests before the last master has learned that it is a member.
+pub fn wait_for_masters(addresses: &[String]) {
+    for http in addresses {
+        eventually("every master is ready", || get(http, "/ready").filter(|answer| answer.status == 200));
+    }
+}
+
 impl Cluster {
     pub fn start(masters: usize, agents: usize, runtime: &'static str) -> Self {
         Self::start_with(masters, agents, runtime, &[])
@@ -70,16 +77,9 @@ impl Cluster {
         };
         (0..masters).for_each(|n| cluster.start_master(n));
         (0..agents).for_each(|n| cluster.start_agent(n));
-        cluster.wait_for_masters();
+        wait_for_masters(&cluster.http);
         cluster.wait_for_agents(agents);
         cluster
-    }
-
-    /// A majority answers requests before the last master has learned that it is a member.
-    fn wait_for_masters(&self) {
-        for http in &self.http {
-            eventually("every master is ready", || get(http, "/ready").filter(|answer| answer.status == 200));
-        }
     }
 
     pub fn start_master(&mut self, n: usize) {

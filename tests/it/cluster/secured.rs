@@ -10,7 +10,7 @@ use std::process::Output;
 use base64::Engine as _;
 use serde_json::json;
 
-use super::harness::{Process, Response, eventually, http, kill_tasks_below, task_ports};
+use super::harness::{Process, Response, eventually, http, kill_tasks_below, task_ports, wait_for_masters};
 use crate::spawned::free_addresses;
 
 const CREDENTIALS: &str = "# name:password\nann:pass-of-ann\nprometheus:pass-of-prometheus\n";
@@ -48,6 +48,7 @@ impl SecuredCluster {
         write_private(&secured.path("agent.secret"), &agents.stdout);
         write_private(&secured.path("credentials"), CREDENTIALS.as_bytes());
         secured.masters = (0..3).map(|n| Some(secured.master(n))).collect();
+        wait_for_masters(&secured.http);
         secured
     }
 

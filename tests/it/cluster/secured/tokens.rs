@@ -50,7 +50,8 @@ fn token_works_on_all_masters_until_it_is_revoked() {
     let secured = SecuredCluster::start();
     let token = secured.create_token("shop-ci", &["--role", "deployer", "--scope", "/shop", "--ttl", "90d"]);
     for master in 0..3 {
-        assert_eq!(secured.ask(master, &token, "GET", "/v1/whoami", "").json()["name"], "shop-ci");
+        let identity = secured.ask(master, &token, "GET", "/v1/whoami", "");
+        assert_eq!(identity.json()["name"], "shop-ci", "master {master}: {identity:?}");
     }
     let (leader, standby) = secured.leader_and_standby();
 
