@@ -114,6 +114,7 @@ pub(crate) fn next_status(
         health: previous.health.clone(),
         readiness: previous.readiness.clone(),
         ip_addresses: previous.ip_addresses.clone(),
+        data_verdict: previous.data_verdict,
         ready: previous.ready && state == TaskState::Running,
         ..TaskStatus::new(state, at, message)
     }

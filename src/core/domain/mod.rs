@@ -156,7 +156,9 @@ pub use stored_volume::{
     AGENT_VOLUMES_MAX, ENGINE_FREE_BYTES_MIN, ProjectDirectories, Retention, StoredVolume, VOLUME_PATHS_MAX,
     VOLUME_RESERVE_BYTES, VOLUME_RETENTION, VolumeAction, VolumeContent, VolumeStatus, format_size,
 };
-pub use task::{Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus, UpdateId};
+pub use task::{
+    DataTrial, DataVerdict, Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus, UpdateId,
+};
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp, parse_duration};
 pub use violation::Violation;
 pub use volume_backup::{

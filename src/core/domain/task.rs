@@ -110,6 +110,27 @@ pub struct TaskStatus {
     /// Set if a custom executor has sent this status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executor_update: Option<Box<super::ExecutorUpdate>>,
+    /// Of a task with a [`DataTrial`], once it has ended or reached its deadline. Without it, the data may have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_verdict: Option<DataVerdict>,
+}
+
+/// Asks the agent whether a writer with a new image changes a file of its data. Needs [`super::Level::V0_5`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataTrial {
+    /// If the task has never been ready by then, or has failed its checks too often, the agent pauses it and compares.
+    /// With `None`, it compares only at the end of the task.
+    pub deadline: Option<std::time::Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataVerdict {
+    /// The task has ended without creating, changing or deleting a file.
+    Unchanged,
+    /// It had changed none at its deadline, and the agent has killed it while it was paused.
+    Withdrawn,
+    /// It has changed one, or the agent cannot tell. After its deadline, it runs on.
+    Changed,
 }
 
 impl TaskStatus {
@@ -124,6 +145,7 @@ impl TaskStatus {
             ip_addresses: Vec::new(),
             ready: false,
             executor_update: None,
+            data_verdict: None,
         }
     }
 }

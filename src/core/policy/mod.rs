@@ -13,3 +13,4 @@ mod pulls;
 mod starting_dependencies;
 mod volume_backups;
 mod wait_reasons;
+mod writers;

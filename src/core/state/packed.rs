@@ -206,8 +206,18 @@ fn compact_task(
         unreachable_since,
         inactive,
     } = task;
-    let TaskStatus { state, at, message, exit, health, readiness, ip_addresses, ready, executor_update } =
-        status;
+    let TaskStatus {
+        state,
+        at,
+        message,
+        exit,
+        health,
+        readiness,
+        ip_addresses,
+        ready,
+        executor_update,
+        data_verdict,
+    } = status;
     let (agent, current_hostname) = *agents.get(agent)?;
     let is_typical = reserved_part.is_empty()
         && stop.is_none()
@@ -217,6 +227,7 @@ fn compact_task(
         && exit.is_none()
         && readiness.is_none()
         && executor_update.is_none()
+        && data_verdict.is_none()
         && *ready == ready_at.is_some()
         && current_hostname == hostname
         && id.is_attempt(instance, *attempt)
