@@ -7,3 +7,4 @@ pub(super) mod health_tests;
 pub(super) mod http_probe;
 pub(super) mod open_ports;
 pub(super) mod readiness_probe;
+pub(super) mod release_probe;

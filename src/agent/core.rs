@@ -7,6 +7,7 @@
 mod core_properties;
 #[cfg(test)]
 pub(super) mod core_tests;
+mod data_trial;
 pub(super) mod effect;
 pub(super) mod effect_batch;
 #[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no executor API"))]
@@ -18,6 +19,7 @@ mod orphans;
 mod ports;
 pub(super) mod readiness;
 pub(super) mod record;
+pub(super) mod release_check;
 mod removal;
 pub(super) mod secret_mask;
 pub(super) mod task;
@@ -244,6 +246,12 @@ impl AgentCore {
             Input::PortsChecked { task, is_listening } => {
                 self.with_task(&task, |task| task.on_ports_checked(is_listening, batch));
             }
+            Input::ReleaseChecked { task, mut obstacle } => {
+                self.hide_secrets(&task, obstacle.iter_mut().map(|obstacle| &mut obstacle.output));
+                self.with_task(&task, |task| task.on_release_checked(obstacle, batch));
+            }
+            Input::DataUnchanged(task) => self.with_task(&task, Task::on_data_unchanged),
+            Input::TaskKept(task) => self.with_task(&task, |task| task.on_kept(batch)),
             Input::TimerFired(timer) => self.on_timer(timer, batch),
         }
     }
@@ -280,6 +288,8 @@ impl AgentCore {
             Timer::CheckSubscription(task) => self.with_task(&task, |task| task.check_subscription(batch)),
             Timer::SignalExecutor(task) => self.with_task(&task, |task| task.send_stop(batch)),
             Timer::CheckReadiness(task) => self.with_task(&task, |task| task.check_readiness(batch)),
+            Timer::CheckRelease(task) => self.with_task(&task, |task| task.check_release(batch)),
+            Timer::EndTrial(task) => self.with_task(&task, |task| task.on_trial_timer(batch)),
         }
     }
 

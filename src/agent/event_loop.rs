@@ -426,6 +426,10 @@ impl EventLoop {
             Effect::CheckPorts { task, ports, network, needs_all } => {
                 self.operations.check_ports(task, ports, network, needs_all);
             }
+            Effect::CheckRelease { ports, network, runs_image_check } => {
+                self.operations.check_release(ports, network, runs_image_check);
+            }
+            Effect::WithdrawTask(handle) => self.operations.withdraw(handle),
             Effect::StopHealthChecks(task) => self.operations.stop_health_checks(&task),
             Effect::UpdateRoutes(routes) => {
                 if let Some(proxy) = self.proxy.as_ref().filter(|_| self.proxy_report.is_some()) {

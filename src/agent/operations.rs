@@ -17,8 +17,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::AgentDependencies;
 use super::checks::check_target::{CheckContext, CheckTarget};
 use super::checks::health::{self, HealthProbe, PROBES_MAX};
-use super::checks::open_ports;
 use super::checks::readiness_probe::probe_until_ready;
+use super::checks::{open_ports, release_probe};
 use super::core::effect::{Input, PortInUse, Timer};
 use super::core::secret_mask::SecretMask;
 use super::core::task_network::TaskNetwork;
@@ -178,11 +178,25 @@ impl Operations {
     }
 
     pub(super) fn wait(&mut self, handle: TaskHandle) {
-        let driver = self.driver.clone();
+        let (driver, results) = (self.driver.clone(), self.results.clone());
         self.spawn(async move {
             let result = driver.wait(&handle).await;
+            let has_ended = matches!(result, Ok(_) | Err(DriverError::Interrupted(_)));
+            if has_ended && driver.has_unchanged_data(&handle).await {
+                let _ = results.send(Input::DataUnchanged(handle.task.clone())).await;
+            }
             Input::TaskEnded { task: handle.task, result }
         });
+    }
+
+    pub(super) fn withdraw(&mut self, handle: TaskHandle) {
+        let (driver, holds, results) = (self.driver.clone(), self.holds.clone(), self.results.clone());
+        self.run(env::inherit_rng(async move {
+            holds.wait_to_stop(&handle.task).await;
+            if !driver.withdraw(&handle).await {
+                let _ = results.send(Input::TaskKept(handle.task)).await;
+            }
+        }));
     }
 
     pub(super) fn stop(&mut self, handle: TaskHandle, grace: Duration) {
@@ -434,6 +448,27 @@ impl Operations {
                 false => open_ports::has_open_port(&context, &network, &ports).await,
             };
             Input::PortsChecked { task, is_listening }
+        });
+    }
+
+    pub(super) fn check_release(
+        &mut self,
+        ports: Vec<u16>,
+        network: Box<TaskNetwork>,
+        runs_image_check: bool,
+    ) {
+        let (context, permits, holds) =
+            (self.check_context(), self.probe_permits.clone(), self.holds.clone());
+        self.spawn(async move {
+            let task = network.handle.task.clone();
+            // A pause must not catch the start of a command.
+            holds.wait_to_stop(&task).await;
+            let _permit = permits.acquire().await;
+            let mut obstacle = release_probe::check_ports(&context, &network, &ports).await;
+            if obstacle.is_none() && runs_image_check {
+                obstacle = release_probe::check_image(&context, &network).await;
+            }
+            Input::ReleaseChecked { task, obstacle }
         });
     }
 

@@ -32,7 +32,7 @@ const FILES: &str = "files";
 const LINKS: &str = "links";
 
 /// Each entry takes memory, and each level takes descriptors.
-const ENTRIES_MAX: usize = 2_000_000;
+pub(super) const ENTRIES_MAX: usize = 2_000_000;
 const DEPTH_MAX: usize = 128;
 
 const RESERVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -288,7 +288,7 @@ fn add_names(dir: &File, entries: &mut Entries) -> io::Result<()> {
     Ok(())
 }
 
-fn too_large() -> io::Error {
+pub(super) fn too_large() -> io::Error {
     io::Error::other(format!(
         "the volume has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels of directories"
     ))

@@ -2,6 +2,7 @@
 
 mod backup;
 mod file_copy;
+pub(crate) mod fingerprint;
 mod local_copy;
 mod passes;
 mod restic;

@@ -28,7 +28,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 const START_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// File systems take their times from a coarse clock, and some store only seconds.
-const TIME_MARGIN: Duration = Duration::from_secs(2);
+pub(super) const TIME_MARGIN: Duration = Duration::from_secs(2);
 
 /// Without a pause, a pass misses a file that is renamed while it runs. The next one finds it under its new name.
 const UNPAUSED_ATTEMPTS_MAX: usize = 3;

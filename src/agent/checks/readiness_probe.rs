@@ -69,5 +69,6 @@ async fn probe(
             ReadinessResponse { status: NO_RESPONSE, content_type: content_type.to_owned(), body }
         }
     };
-    ReadinessResult { is_ready, last_response: check.preserve_last_response.then_some(response) }
+    let last_response = check.preserve_last_response.then_some(response);
+    ReadinessResult { is_ready, last_response, ..ReadinessResult::default() }
 }

@@ -15,11 +15,13 @@ use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, Identit
 use platformd_core::testkit::a_container;
 
 mod conditions;
+mod data_trial;
 mod evidence;
 mod executors;
 mod health;
 mod orphans;
 mod readiness;
+mod release_check;
 mod restarts;
 mod routes;
 mod starts;
@@ -258,6 +260,8 @@ fn describe(effect: &Effect) -> String {
             )
         }
         Effect::CheckPorts { task, ports, .. } => format!("check ports {ports:?} of {task}"),
+        Effect::CheckRelease { network, .. } => format!("check release of {}", network.handle.task),
+        Effect::WithdrawTask(handle) => format!("withdraw {}", handle.task),
         Effect::StopHealthChecks(task) => format!("stop health checks {task}"),
         Effect::StartTimer { delay, timer } => format!("after {delay:?} {timer:?}"),
         Effect::Warn(_) => "warn".to_owned(),

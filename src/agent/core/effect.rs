@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::executors::ExecutorCall;
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
+use super::release_check::Obstacle;
 use super::task_network::TaskNetwork;
 use crate::driver_types::{DriverError, Ended, Started, TaskHandle};
 use platformd_core::domain::image_volume::ImageVolumeStatus;
@@ -77,6 +78,15 @@ pub(crate) enum Input {
         task: TaskId,
         is_listening: bool,
     },
+    ReleaseChecked {
+        task: TaskId,
+        /// `None` if it has passed.
+        obstacle: Option<Obstacle>,
+    },
+    /// The task has ended without changing its data. [`Input::TaskEnded`] follows.
+    DataUnchanged(TaskId),
+    /// [`Effect::WithdrawTask`] has not killed the task.
+    TaskKept(TaskId),
     EvidenceCollected {
         task: TaskId,
         evidence: Evidence,
@@ -117,6 +127,8 @@ pub(crate) enum Timer {
     /// The time that an executor has to shut down by itself is over.
     SignalExecutor(TaskId),
     CheckReadiness(TaskId),
+    CheckRelease(TaskId),
+    EndTrial(TaskId),
 }
 
 #[allow(
@@ -150,6 +162,8 @@ pub(crate) enum Effect {
         /// Time from TERM to KILL.
         grace: Duration,
     },
+    /// Pauses the task, and kills it if it has changed no data.
+    WithdrawTask(TaskHandle),
     /// Rewrites the task's files from the key-value store and sends SIGHUP, so that the task reads its configuration
     /// again.
     ReloadTask {
@@ -190,6 +204,12 @@ pub(crate) enum Effect {
         network: Box<TaskNetwork>,
         /// Otherwise one open port suffices.
         needs_all: bool,
+    },
+    CheckRelease {
+        /// On the host. One of them must be open, unless there are none.
+        ports: Vec<u16>,
+        network: Box<TaskNetwork>,
+        runs_image_check: bool,
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),

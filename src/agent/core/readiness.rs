@@ -33,13 +33,12 @@ impl Task {
     pub(crate) fn on_readiness_checked(&mut self, result: ReadinessResult, batch: &mut EffectBatch) {
         let status = &mut self.record.status;
         let is_new = status.readiness.as_ref().is_some_and(|last| !last.is_ready && **last != result);
-        if status.state != TaskState::Running || !is_new {
+        if status.state != TaskState::Running || !is_new || self.withdrawal.is_some() {
             return;
         }
         status.readiness = Some(Box::new(result));
         self.record.status.ready = self.passes_checks();
-        let message = self.record.status.message.clone();
-        self.set_status(TaskState::Running, &message, batch);
+        self.report_running(batch);
     }
 
     /// If the task has no health or readiness checks, schedules a check of its ports after `min_ready`.
@@ -54,8 +53,7 @@ impl Task {
         if !self.can_become_ready() {
             return;
         }
-        let tcp_ports = self.record.launch.ports.iter().filter(|port| port.transport != PortProtocol::Udp);
-        let ports: Vec<u16> = tcp_ports.map(|port| port.host).collect();
+        let ports = self.tcp_ports();
         if ports.is_empty() {
             return self.on_ports_checked(true, batch);
         }
@@ -69,23 +67,35 @@ impl Task {
         if !self.can_become_ready() {
             return;
         }
-        if is_listening {
+        if is_listening && self.withdrawal.is_none() {
             self.record.status.ready = true;
-            let message = self.record.status.message.clone();
-            self.set_status(TaskState::Running, &message, batch);
+            self.report_running(batch);
         } else {
-            let (min, max) = CHECK_DELAYS;
-            let delay = (self.running_for(batch) / 10).clamp(min, max);
-            batch.start_timer(delay, Timer::CheckReadiness(self.record.task().clone()));
+            batch
+                .start_timer(self.next_check_delay(batch), Timer::CheckReadiness(self.record.task().clone()));
         }
+    }
+
+    /// On the host.
+    pub(crate) fn tcp_ports(&self) -> Vec<u16> {
+        let ports = self.record.launch.ports.iter().filter(|port| port.transport != PortProtocol::Udp);
+        ports.map(|port| port.host).collect()
+    }
+
+    pub(crate) fn next_check_delay(&self, batch: &EffectBatch) -> Duration {
+        let (min, max) = CHECK_DELAYS;
+        (self.running_for(batch) / 10).clamp(min, max)
     }
 
     fn can_become_ready(&self) -> bool {
         let status = &self.record.status;
-        status.state == TaskState::Running && !status.ready && !self.has_checks()
+        status.state == TaskState::Running
+            && !status.ready
+            && !self.has_checks()
+            && self.has_passed_readiness_check()
     }
 
-    fn running_for(&self, batch: &EffectBatch) -> Duration {
+    pub(crate) fn running_for(&self, batch: &EffectBatch) -> Duration {
         self.record.running_since.map_or(Duration::ZERO, |since| batch.now.since(since))
     }
 }

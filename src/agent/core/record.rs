@@ -23,6 +23,9 @@ pub struct TaskRecord {
     pub status: TaskStatus,
     #[serde(default)]
     pub running_since: Option<Timestamp>,
+    /// Whether it has ever been ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_ready: bool,
     /// Sequence number of the latest status update.
     #[serde(default)]
     pub seq: u64,
@@ -66,6 +69,7 @@ impl TaskRecord {
             handle: None,
             status: TaskStatus::new(TaskState::Staging, now, ""),
             running_since: None,
+            was_ready: false,
             seq: 0,
             unacknowledged: VecDeque::new(),
             stop: None,
@@ -116,6 +120,7 @@ impl TaskRecord {
             self.unacknowledged.pop_back();
         }
         self.seq += 1;
+        self.was_ready |= status.ready;
         self.status = status.clone();
         let update = StatusUpdate { id: UpdateId { task: self.task().clone(), seq: self.seq }, status };
         self.unacknowledged.push_back(update.clone());

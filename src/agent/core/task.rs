@@ -44,6 +44,9 @@ pub(crate) struct Task {
     pub(crate) is_reloading: bool,
     /// Number of consecutive failed driver calls.
     pub(crate) failed_attempts: u32,
+    /// The final message, while the task is being withdrawn. See `data_trial`.
+    pub(crate) withdrawal: Option<String>,
+    pub(crate) has_unchanged_data: bool,
     /// The latest response to each health check that failed.
     failed_responses: BTreeMap<u32, String>,
 }
@@ -64,6 +67,8 @@ impl Task {
             newer_launch: None,
             is_reloading: false,
             failed_attempts: 0,
+            withdrawal: None,
+            has_unchanged_data: false,
             failed_responses: BTreeMap::new(),
         }
     }
@@ -89,7 +94,9 @@ impl Task {
             (Some(_), None) => {
                 self.expect_subscription(batch);
                 self.start_health_checks(false, batch);
+                self.check_release(batch);
                 self.schedule_readiness_check(batch);
+                self.schedule_trial_deadline(batch);
             }
         }
         self.wait_for_exit(batch);
@@ -161,7 +168,7 @@ impl Task {
         batch: &mut EffectBatch,
     ) {
         self.is_waiting_for_exit = false;
-        if self.record.is_ended() {
+        if self.record.is_ended() || result.as_ref().is_ok_and(|ended| self.finish_withdrawn(ended, batch)) {
             return;
         }
         let was_rebooted = self.record.boot_id != boot_id;
@@ -194,7 +201,7 @@ impl Task {
     }
 
     pub(crate) fn on_probe_finished(&mut self, result: &ProbeResult, batch: &mut EffectBatch) {
-        if self.record.status.state != TaskState::Running {
+        if self.record.status.state != TaskState::Running || self.withdrawal.is_some() {
             return;
         }
         let launch_check = self.record.launch.health_checks.iter().find(|check| check.index == result.check);
@@ -215,6 +222,9 @@ impl Task {
             let output = result.response.as_deref().filter(|_| check.protocol == HealthProtocol::Command);
             self.report_ignored_failure(cause, output, check.grace_period, batch);
         }
+        if self.record.status.health.iter().any(|result| result.must_replace) {
+            self.end_trial(batch);
+        }
     }
 
     /// A failure in the grace period does not count as a health result, but it explains why a deployment waits.
@@ -227,15 +237,10 @@ impl Task {
         batch: &mut EffectBatch,
     ) {
         let seconds = grace_period.as_secs();
-        let mut message =
+        let message =
             format!("{cause}; failures do not count for the first {seconds} s (gracePeriodSeconds)");
         if !self.record.status.message.starts_with(&message) {
-            if let Some(line) = output.into_iter().flat_map(str::lines).rfind(|line| !line.trim().is_empty())
-            {
-                message.push_str("; its output ends with: ");
-                message.extend(line.trim().chars().take(CHECK_OUTPUT_CHARS_MAX));
-            }
-            self.set_status(TaskState::Running, &message, batch);
+            self.set_status(TaskState::Running, &with_last_line(message, output.unwrap_or_default()), batch);
         }
     }
 
@@ -252,7 +257,8 @@ impl Task {
         }
         self.failed_attempts = 0;
         let status = next_status(&self.record.status, state, batch.now, message);
-        batch.send_update(self.record.queue_update(TaskStatus { exit, ..status }));
+        let data_verdict = self.final_data_verdict();
+        batch.send_update(self.record.queue_update(TaskStatus { exit, data_verdict, ..status }));
         let is_unhealthy = self.record.status.health.iter().any(|result| !result.alive);
         if exit.is_some() && state != TaskState::Lost && (self.record.stop.is_none() || is_unhealthy) {
             let responses = std::mem::take(&mut self.failed_responses).into_iter();
@@ -311,6 +317,12 @@ impl Task {
         batch.send_update(self.record.queue_update(status));
     }
 
+    /// Reports a change of a running task, and keeps its message.
+    pub(crate) fn report_running(&mut self, batch: &mut EffectBatch) {
+        let message = self.record.status.message.clone();
+        self.set_status(TaskState::Running, &message, batch);
+    }
+
     pub(crate) fn start_health_checks(&self, is_new_task: bool, batch: &mut EffectBatch) {
         if self.has_checks() {
             let launch = &self.record.launch;
@@ -338,4 +350,13 @@ impl Task {
         self.failed_attempts = self.failed_attempts.saturating_add(1);
         delay
     }
+}
+
+/// Adds the end of a check's output, if it has any.
+pub(crate) fn with_last_line(mut message: String, output: &str) -> String {
+    if let Some(line) = output.lines().rfind(|line| !line.trim().is_empty()) {
+        message.push_str("; its output ends with: ");
+        message.extend(line.trim().chars().take(CHECK_OUTPUT_CHARS_MAX));
+    }
+    message
 }

@@ -20,6 +20,10 @@ impl Task {
             self.record.launch.guarded_ports.clone_from(&launch.guarded_ports);
             batch.save(self.record.task());
         }
+        self.set_trial(launch.data_trial, batch);
+        if let Some(newer) = &mut self.newer_launch {
+            newer.data_trial = launch.data_trial;
+        }
         let latest = self.newer_launch.as_deref().unwrap_or(&self.record.launch);
         if launch.reload_index > latest.reload_index {
             self.newer_launch = Some(Box::new(launch));

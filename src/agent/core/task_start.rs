@@ -95,7 +95,9 @@ impl Task {
         self.record.handle = Some(started.handle);
         self.record.running_since = Some(batch.now);
         self.record.status.ip_addresses = started.ip_addresses;
-        self.record.status.readiness = self.record.launch.readiness_check.as_ref().map(|_| Box::default());
+        let launch = &self.record.launch;
+        let is_checked = launch.readiness_check.is_some() || launch.release_check.is_some();
+        self.record.status.readiness = is_checked.then(Box::default);
         if self.record.stop.is_some() {
             batch.save(self.record.task());
             self.send_stop(batch);
@@ -103,7 +105,9 @@ impl Task {
             self.set_status(TaskState::Running, "", batch);
             self.expect_subscription(batch);
             self.start_health_checks(true, batch);
+            self.check_release(batch);
             self.schedule_readiness_check(batch);
+            self.schedule_trial_deadline(batch);
             self.send_reload(batch);
         }
         self.wait_for_exit(batch);

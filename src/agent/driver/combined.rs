@@ -242,6 +242,22 @@ impl TaskDriver for CombinedDriver {
         }
     }
 
+    fn has_unchanged_data<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        async move {
+            let Ok((driver, handle)) = self.resolve(handle) else { return false };
+            driver.has_unchanged_data(&handle).await
+        }
+        .boxed()
+    }
+
+    fn withdraw<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        async move {
+            let Ok((driver, handle)) = self.resolve(handle) else { return false };
+            driver.withdraw(&handle).await
+        }
+        .boxed()
+    }
+
     fn reload<'a>(
         &'a self,
         handle: &'a TaskHandle,

@@ -132,6 +132,17 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// Sends TERM to the task, and KILL after `grace`. Returns before the task ends. Succeeds if it has already ended.
     fn stop<'a>(&'a self, handle: &'a TaskHandle, grace: Duration) -> BoxFuture<'a, Result<(), DriverError>>;
 
+    /// Whether the task has certainly created, changed and deleted no file of its data. Only for a launch with a trial.
+    fn has_unchanged_data<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        std::future::ready(false).boxed()
+    }
+
+    /// Pauses the task, and kills it if it [has unchanged data](Self::has_unchanged_data). Otherwise it runs on. Returns
+    /// whether it was killed.
+    fn withdraw<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        std::future::ready(false).boxed()
+    }
+
     /// Rewrites the task's files that come from the key-value store with the values in `launch`, and sends HUP to its
     /// main process.
     fn reload<'a>(

@@ -172,7 +172,7 @@ fn read_plan(file: &Path) -> Option<Plan> {
 async fn resume_recorded(file: PathBuf) {
     if let Some(plan) = read_plan(&file) {
         resume_all(&plan.targets, &file).await;
-        tracing::warn!(tasks = plan.targets.len(), "resumed tasks after an interrupted backup");
+        tracing::warn!(tasks = plan.targets.len(), "resumed tasks after an interrupted pause");
     }
 }
 

@@ -218,6 +218,14 @@ impl TaskDriver for PodDriver {
         }
     }
 
+    fn has_unchanged_data<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        self.driver.has_unchanged_data(handle)
+    }
+
+    fn withdraw<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        self.driver.withdraw(handle)
+    }
+
     fn reload<'a>(
         &'a self,
         handle: &'a TaskHandle,

@@ -12,7 +12,7 @@ use super::file_content::FileContent;
 use super::health_check::HealthCheck;
 use super::readiness_check::ReadinessCheck;
 use super::resources::{ResourceLimits, Resources};
-use super::{ExecutorLaunch, KILL_GRACE, LaunchSecret, MIN_READY, TaskId};
+use super::{DataTrial, ExecutorLaunch, KILL_GRACE, LaunchSecret, MIN_READY, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskLaunch {
@@ -65,6 +65,17 @@ pub struct TaskLaunch {
     pub health_checks: Vec<LaunchCheck>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness_check: Option<LaunchReadinessCheck>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_check: Option<ReleaseCheck>,
+    /// A change restarts nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_trial: Option<DataTrial>,
+    /// Whether no deadline limits its start, which may be a first import.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_data_work: bool,
+    /// Where the task sees the data that it writes. Set only for a trial or for data work.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub written_paths: Vec<String>,
     /// Time between SIGTERM and SIGKILL.
     pub kill_grace: Duration,
     /// Time that the task must run before it is ready, if it has no health checks.
@@ -121,6 +132,10 @@ impl TaskLaunch {
             ports: Vec::new(),
             health_checks: Vec::new(),
             readiness_check: None,
+            release_check: None,
+            data_trial: None,
+            has_data_work: false,
+            written_paths: Vec::new(),
             kill_grace: KILL_GRACE,
             min_ready: MIN_READY,
             reload_index: 0,
@@ -319,4 +334,14 @@ pub struct LaunchReadinessCheck {
     /// For the header `Host`, in place of the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,
+}
+
+/// What a new version of a Compose service must show once before it is ready: that one of its TCP ports is open, if it has any.
+/// Needs [`super::Level::V0_5`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseCheck {
+    /// Whether the `HEALTHCHECK` of its image must pass, too, if there is one.
+    pub runs_image_check: bool,
+    /// Counts from the start, or with health checks from their first success, since they have limits of their own.
+    pub deadline: Duration,
 }

@@ -114,7 +114,7 @@ pub use instance::Goal;
 pub use job::{ConcurrencyPolicy, JobDefinition, RestartPolicy, RunCause, StartedRun};
 pub use launch::{
     HostMount, LaunchCheck, LaunchContainer, LaunchReadinessCheck, LaunchVolume, PodContainer, PortBinding,
-    Process, TaskLaunch, VolumeSource,
+    Process, ReleaseCheck, TaskLaunch, VolumeSource,
 };
 pub use level::Level;
 pub use like::Like;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{RunSpec, Violation};
+use super::launch::ReleaseCheck;
+use super::{PortProtocol, RunSpec, Violation};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadinessCheck {
@@ -30,6 +31,12 @@ pub struct ReadinessResult {
     /// Set only if the check has `preserve_last_response`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_response: Option<ReadinessResponse>,
+    /// Why a [`ReleaseCheck`] has not passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_obstacle: Option<String>,
+    /// Whether the deadline of that check has passed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +48,18 @@ pub struct ReadinessResponse {
 }
 
 impl RunSpec {
+    /// `None` if there is nothing to check, or a readiness check says when the service is up.
+    pub fn release_check(&self) -> Option<ReleaseCheck> {
+        let options = &self.upgrade.options;
+        let runs_image_check = self.health_checks.is_empty() && !options.ignores_image_check();
+        let has_port =
+            self.ports().any(|port| port.host_port.is_some() && port.transport != PortProtocol::Udp);
+        let deadline = options.healthy_deadline.map_or(options.deadline(), |it| it.min(options.deadline()));
+        let is_checked =
+            self.is_compose_service() && !self.is_migration() && self.readiness_checks.is_empty();
+        (is_checked && (has_port || runs_image_check)).then_some(ReleaseCheck { runs_image_check, deadline })
+    }
+
     /// Position of the port with this name in the host ports of a task. `None` if there is none, or it has no host port.
     pub fn host_port_index(&self, name: &str) -> Option<usize> {
         self.ports().filter(|port| port.name == Some(name)).find_map(|port| Some(port.host_port?.index))

@@ -67,6 +67,10 @@ pub struct RolloutOptions {
     /// An upgrade fails if a new instance has run for so long without passing its health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy_deadline: Option<Duration>,
+    /// Whether the release of a Compose service without checks succeeds although the `HEALTHCHECK` of its image fails. Needs
+    /// [`super::Level::V0_5`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignore_image_check: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +109,10 @@ impl RolloutOptions {
 
     pub fn waits_for_data_work(&self) -> bool {
         self.wait_for_data_work.unwrap_or(false)
+    }
+
+    pub fn ignores_image_check(&self) -> bool {
+        self.ignore_image_check.unwrap_or(false)
     }
 
     pub fn drain(&self) -> Duration {

@@ -37,6 +37,9 @@ pub(super) fn health_failure(
             check.last_failure_cause.as_deref().unwrap_or_default()
         ));
     }
+    if let Some(reason) = overdue_release(state, app) {
+        return Err(reason);
+    }
     let Some(limit) = options.healthy_deadline.filter(|_| !current.spec.health_checks.is_empty()) else {
         return Ok(None);
     };
@@ -57,6 +60,22 @@ pub(super) fn health_failure(
     ))
 }
 
+/// Why a new instance of a Compose service cannot serve, once the deadline of its release check has passed.
+pub(super) fn overdue_release(state: &ClusterState, app: &AppId) -> Option<String> {
+    let check = state.current(app)?.spec.release_check()?;
+    let mut new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+    new.find_map(|row| {
+        let task = row.task.as_ref().filter(|task| task.is_live() && !task.is_stopping())?;
+        let obstacle =
+            task.status.readiness.as_ref().filter(|it| it.is_overdue)?.release_obstacle.as_ref()?;
+        Some(format!(
+            "a new instance on {} was not ready after {} s: {obstacle}",
+            task.hostname,
+            check.deadline.as_secs()
+        ))
+    })
+}
+
 fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timestamp) -> Option<String> {
     let spec = &state.app_version_of(row)?.spec;
     let min_ready = spec.upgrade.options.min_ready();
@@ -69,6 +88,9 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
     };
     let task = row.task.as_ref().filter(is_late)?;
     let host = &task.hostname;
+    if let Some(obstacle) = task.status.readiness.as_ref().and_then(|it| it.release_obstacle.as_ref()) {
+        return Some(format!("the instance on {host} is not ready: {obstacle}"));
+    }
     let is_readiness_failing = task.status.readiness.as_ref().is_some_and(|result| !result.is_ready);
     let host_name = spec.readiness_host().filter(|_| is_readiness_failing);
     let sent =
@@ -105,7 +127,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::domain::{Completion, ReadinessCheck, ReadinessResult, TaskStatus};
+    use crate::domain::{Completion, ReadinessCheck, ReadinessResult, SERVICE_LABEL, TaskStatus};
     use crate::state::Command;
     use crate::testkit::{TestCluster, an_app};
 
@@ -120,6 +142,30 @@ mod tests {
             cluster.advance_time(Duration::from_secs(60));
             let reason = unready_reason(&cluster.state, &app.id(), cluster.now());
             assert_eq!(reason.is_some_and(|reason| reason.contains("must listen")), is_asked);
+        }
+    }
+
+    #[test]
+    fn fails_a_release_only_once_its_check_is_overdue() {
+        let app = an_app("/shop/web").any_ports(1).label(SERVICE_LABEL, "web");
+        let mut cluster = TestCluster::with_agents(1);
+        cluster.put(&app);
+        let id = cluster.stage_one("/shop/web");
+        cluster.start_unready(&id);
+        cluster.advance_time(Duration::from_secs(60));
+        for is_overdue in [false, true] {
+            let task = cluster.row(&id).task.clone().unwrap();
+            let release_obstacle = Some("nothing listens on port 80".to_owned());
+            let result = ReadinessResult { release_obstacle, is_overdue, ..ReadinessResult::default() };
+            let statuses = vec![(task.id, TaskStatus { readiness: Some(Box::new(result)), ..task.status })];
+            cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses }]);
+            let (state, now) = (&cluster.state, cluster.now());
+            assert!(unready_reason(state, &app.id(), now).unwrap().ends_with("listens on port 80"));
+            let failure = health_failure(state, state.current(&app.id()).unwrap(), now, now).err();
+            assert_eq!(
+                failure.is_some_and(|it| it.ends_with("600 s: nothing listens on port 80")),
+                is_overdue
+            );
         }
     }
 
@@ -142,7 +188,7 @@ mod tests {
         let id = cluster.stage_one("/web");
         cluster.start_unready(&id);
         let task = cluster.row(&id).task.clone().unwrap();
-        let readiness = Some(Box::new(ReadinessResult { is_ready: false, last_response: None }));
+        let readiness = Some(Box::new(ReadinessResult::default()));
         let statuses = vec![(task.id, TaskStatus { readiness, ..task.status })];
         cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses }]);
         cluster.advance_time(Duration::from_secs(60));

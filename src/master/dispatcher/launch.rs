@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::{images, pod, task_env};
 use platformd_core::domain::{
     AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, InstanceId, KeyChangeAction,
-    LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages,
-    Port, PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+    LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Level, Network,
+    PinnedImages, Port, PortBinding, Process, ReleaseCheck, Resources, RunSpec, TaskLaunch, Volume,
+    VolumeSource,
 };
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -20,7 +21,16 @@ pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow)
         spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_host_port(port.index));
     let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
     let guarded_ports = spec.guarded_host_ports(&task.ports);
-    let launch = TaskLaunch { private_ports, guarded_ports, ..launch(state, row, task, spec, &task.ports)? };
+    let (data_trial, has_data_work) = (state.data_trial(row), state.has_data_work(row));
+    let launch = TaskLaunch {
+        private_ports,
+        guarded_ports,
+        release_check: release_check(state, row),
+        data_trial,
+        has_data_work,
+        written_paths: if data_trial.is_some() || has_data_work { written_paths(spec) } else { Vec::new() },
+        ..launch(state, row, task, spec, &task.ports)?
+    };
     if spec.pod.is_none() {
         let (env, resources) = (task_env::environment(state, row, task, spec), task.resources.clone());
         return Some(TaskLaunch { env, resources, ..launch });
@@ -82,12 +92,29 @@ pub(super) fn launch(
         required_volume: required_volume(state, row, task, spec),
         health_checks,
         readiness_check: readiness_check(spec, ports),
+        release_check: None,
+        data_trial: None,
+        has_data_work: false,
+        written_paths: Vec::new(),
         kill_grace: spec.kill_grace(),
         min_ready: upgrade.options.min_ready(),
         reload_index: reload_index(app_version),
         containers: Vec::new(),
         executor: None,
     })
+}
+
+fn written_paths(spec: &RunSpec) -> Vec<String> {
+    spec.data_mounts().iter().filter(|mount| mount.is_written).map(|mount| mount.path.to_owned()).collect()
+}
+
+/// A configuration that has been released is not checked again, so that it returns after a crash or in a rollback.
+fn release_check(state: &ClusterState, row: &InstanceRow) -> Option<ReleaseCheck> {
+    let check = state.current(&row.app)?.spec.release_check()?;
+    let is_rollback = state.app_deployments(&row.app).any(|deployment| deployment.is_rollback);
+    let good = state.apps.get(&row.app)?.last_good;
+    let is_new = !state.is_outdated(row) && !state.is_last_good(&row.app) && !(is_rollback && good.is_some());
+    (is_new && state.level() >= Level::V0_5).then_some(check)
 }
 
 /// Log index up to which the instance must have reloaded its keys; the task gets SIGHUP when it increases.
@@ -254,8 +281,32 @@ fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck
 #[cfg(test)]
 mod tests {
     use super::*;
-    use platformd_core::domain::PortMapping;
-    use platformd_core::testkit::an_app;
+    use platformd_core::domain::{PortMapping, SERVICE_LABEL};
+    use platformd_core::testkit::{TestCluster, an_app};
+
+    fn launch_in(cluster: &TestCluster, id: &InstanceId) -> TaskLaunch {
+        let row = cluster.row(id);
+        launch_of(&cluster.state, row, row.task.as_ref().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn checks_a_compose_service_only_until_its_release_has_succeeded() {
+        for (is_service, level, expected) in
+            [(true, Level::V0_5, true), (false, Level::V0_5, false), (true, Level::V0_4, false)]
+        {
+            let mut cluster = TestCluster::at_level(level);
+            cluster.register("agent");
+            cluster
+                .deploy(&an_app("/shop/web").label(if is_service { SERVICE_LABEL } else { "other" }, "web"));
+            cluster.plan();
+            cluster.plan();
+            cluster.place();
+            let id = cluster.counted_instances("/shop/web").remove(0);
+            assert_eq!(launch_in(&cluster, &id).release_check.is_some(), expected);
+            cluster.settle();
+            assert_eq!(launch_in(&cluster, &id).release_check, None);
+        }
+    }
 
     #[test]
     fn port_index_of_health_check_counts_unpublished_ports() {

@@ -339,6 +339,7 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         wait_for_data_work: fields.flag("waitForDataWork"),
         start_period: positive_seconds(fields, "startPeriodSeconds"),
         healthy_deadline: positive_seconds(fields, "healthyDeadlineSeconds"),
+        ignore_image_check: fields.flag("ignoreImageCheck"),
     }
 }
 

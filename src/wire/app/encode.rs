@@ -68,6 +68,7 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         wait_for_data_work,
         start_period,
         healthy_deadline,
+        ignore_image_check,
     } = options;
     let mut map = into_map(json!({
         "minimumHealthCapacity": millionths(minimum_health_capacity),
@@ -94,6 +95,7 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         ("waitForDataWork", wait_for_data_work.map(Value::Bool)),
         ("startPeriodSeconds", seconds(start_period)),
         ("healthyDeadlineSeconds", seconds(healthy_deadline)),
+        ("ignoreImageCheck", ignore_image_check.map(Value::Bool)),
     ];
     map.extend(written.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
     Value::Object(map)

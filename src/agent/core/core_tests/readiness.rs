@@ -82,7 +82,7 @@ fn task_with_readiness_check_is_ready_once_it_has_passed() {
     let readiness_check =
         Some(LaunchReadinessCheck { check, host_port: 31000, container_port: None, host_name: None });
     let checked = |result| Input::ReadinessChecked { task: TaskId::new("a"), result };
-    let passed = ReadinessResult { is_ready: true, last_response: None };
+    let passed = ReadinessResult { is_ready: true, ..ReadinessResult::default() };
 
     let mut agent = TestAgent::with_running_task(TaskLaunch {
         readiness_check: readiness_check.clone(),

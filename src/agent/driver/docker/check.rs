@@ -25,6 +25,9 @@ impl DockerDriver {
             })?,
         };
         match self.engine.execute(&found.id, words, limit).await {
+            Ok(ExecResult::Exited(exit)) if exit.code == 0 => {
+                self.check_import_is_over(&handle.task, found).await.map(|()| exit)
+            }
             Ok(ExecResult::Exited(exit)) => Ok(exit),
             Ok(ExecResult::TimedOut { pid }) => {
                 command::kill_command(pid, &handle.task);

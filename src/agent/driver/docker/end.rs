@@ -1,4 +1,4 @@
-//! Waits for containers to exit, and determines the cause.
+//! Stops containers, waits for them to exit, and determines the cause.
 
 mod outside_stop;
 mod podman;
@@ -12,11 +12,11 @@ use futures_util::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, console, has_ended,
-    has_run,
+    CallError, ContainerInfo, DockerDriver, Engine, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, console,
+    has_ended, has_run,
 };
 use crate::driver::{DriverError, Ended, TaskHandle};
-use platformd_core::domain::{AppId, Exit, Owner, Timestamp};
+use platformd_core::domain::{AppId, Exit, Owner, TaskId, Timestamp};
 
 /// A busy engine may report an out-of-memory kill after the end of the container, and then only as an event.
 const OOM_EVENT_DELAY: Duration = Duration::from_secs(1);
@@ -24,6 +24,7 @@ const OOM_EVENT_DELAY: Duration = Duration::from_secs(1);
 const KILLED: i64 = 128 + 9;
 /// How long before the end of a container the engine may have sent KILL.
 const KILL_EVENT_SECONDS_MAX: i64 = 2;
+const STOP_RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 const INIT_HINT: &str = r#"; if the image must run as process 1, add {"key": "init", "value": "false"} to container.docker.parameters"#;
 
 /// Who has sent KILL to a container.
@@ -178,6 +179,19 @@ impl DockerDriver {
             }
         }
         std::future::pending().await
+    }
+}
+
+/// Repeats a failed stop, each time with the whole grace period, since the container may not have received TERM.
+pub(super) async fn stop_until_ended(engine: Engine, task: TaskId, id: String, grace: Duration) {
+    let mut delay = RETRY_DELAY;
+    loop {
+        match engine.stop(&id, grace).await {
+            Ok(()) | Err(CallError::NotFound(_)) => return,
+            Err(error) => tracing::warn!(%task, ?error, ?delay, "failed to stop container; retrying"),
+        }
+        sleep(delay).await;
+        delay = (delay * 2).min(STOP_RETRY_DELAY_MAX);
     }
 }
 

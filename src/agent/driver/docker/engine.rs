@@ -258,6 +258,12 @@ impl Engine {
         within(CHANGE_TIMEOUT, self.docker()?.upload_to_container(id, Some(options), archive)).await
     }
 
+    /// Also ends a paused container, whose processes do not run again.
+    pub(super) async fn kill(&self, id: &str) -> Result<(), CallError> {
+        let options = KillContainerOptionsBuilder::default().signal("SIGKILL").build();
+        within(CHANGE_TIMEOUT, self.docker()?.kill_container(id, Some(options))).await
+    }
+
     /// Sends HUP to the main process of a container.
     pub(super) async fn reload(&self, id: &str) -> Result<(), CallError> {
         let options = KillContainerOptionsBuilder::default().signal("SIGHUP").build();

@@ -12,9 +12,11 @@ mod command;
 mod console;
 mod create;
 mod credentials;
+mod data_trial;
 mod end;
 mod engine;
 mod engine_images;
+mod first_import;
 mod followers;
 mod host_volumes;
 mod image_files;
@@ -47,7 +49,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::adapt::CachedInfo;
@@ -88,7 +90,6 @@ const STARTS_PER_PROCESSOR: usize = 2;
 /// Delay before an unavailable engine is tried again. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
-const STOP_RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
 pub struct DockerSettings {
@@ -390,7 +391,7 @@ impl DockerDriver {
             return Ok(());
         }
         // The engine kills the container after the grace period even if this agent exits.
-        env::spawn(stop_until_ended(self.engine.clone(), handle.task.clone(), found.id, grace));
+        env::spawn(end::stop_until_ended(self.engine.clone(), handle.task.clone(), found.id, grace));
         Ok(())
     }
 
@@ -489,6 +490,14 @@ impl TaskDriver for DockerDriver {
         self.stop_task(handle, grace).boxed()
     }
 
+    fn has_unchanged_data<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        self.is_data_unchanged(handle).boxed()
+    }
+
+    fn withdraw<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, bool> {
+        self.kill_if_unchanged(handle).boxed()
+    }
+
     fn reload<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -559,19 +568,6 @@ impl TaskDriver for DockerDriver {
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<TaskHandle>, DriverError>> {
         self.list_tasks().boxed()
-    }
-}
-
-/// Repeats a failed stop, each time with the whole grace period, since the container may not have received TERM.
-async fn stop_until_ended(engine: Engine, task: TaskId, id: String, grace: Duration) {
-    let mut delay = RETRY_DELAY;
-    loop {
-        match engine.stop(&id, grace).await {
-            Ok(()) | Err(CallError::NotFound(_)) => return,
-            Err(error) => tracing::warn!(%task, ?error, ?delay, "failed to stop container; retrying"),
-        }
-        sleep(delay).await;
-        delay = (delay * 2).min(STOP_RETRY_DELAY_MAX);
     }
 }
 

@@ -27,6 +27,9 @@ impl DockerDriver {
             // Also refuses links, which the image's files may have brought.
             dirs.iter().try_for_each(DataDirectory::create)?;
             self.share_files(created, launch).await?;
+            if let Err(error) = self.note_data(launch).await {
+                tracing::warn!(task = %launch.task, %error, "failed to note the data of a task; it counts as changed");
+            }
             let _permit = self.starts.acquire().await;
             link_files_and_start(&self.engine, &created.id, launch).await
         };

@@ -134,6 +134,7 @@ impl<'a> Draft<'a> {
         let words = test.texts();
         let command = match words.split_first().map(|(kind, rest)| (kind.as_str(), rest)) {
             kind if check.get("disable").flag() || matches!(kind, Some(("NONE", _))) => {
+                self.set("/upgradeStrategy/ignoreImageCheck", true, check);
                 let text = format!("{} has turned its check off; use service_started", self.service.key);
                 return awaited.into_iter().for_each(|condition| condition.error(&text));
             }

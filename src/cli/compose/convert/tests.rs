@@ -4,7 +4,7 @@ use super::files::read_tree;
 use super::*;
 use crate::compose::load::load;
 use crate::compose::project::Selection;
-use platformd_core::domain::{Completion, Scope};
+use platformd_core::domain::{Completion, Scope, SpecChange};
 use platformd_wire::definitions::Decoder;
 
 /// A directory with a project, and the cluster that it is deployed to as `/shop`.
@@ -303,4 +303,21 @@ fn reference_names_every_key_of_a_service() {
     let page = include_str!("../../../../docs/reference/compose.md");
     let missing = SERVICE_KEYS.split_whitespace().filter(|key| !page.contains(&format!("`{key}`")));
     assert_eq!(missing.collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn turning_the_check_of_the_image_off_restarts_nothing() {
+    let mut shop = Shop::new();
+    let mut deploy = |check: &str| {
+        shop.deploy(&format!(
+            "services: {{web: {{image: web, volumes: ['data:/data'], {check}}}}}\nvolumes: {{data: }}"
+        ));
+        shop.cluster.apps[&id("/shop/web")].clone()
+    };
+    let before = deploy("");
+    assert!(before.release_check().unwrap().runs_image_check);
+    for check in ["healthcheck: {disable: true}", "healthcheck: {test: [NONE]}"] {
+        let after = deploy(check);
+        assert_eq!((after.release_check(), after.diff(&before)), (None, SpecChange::Scale));
+    }
 }

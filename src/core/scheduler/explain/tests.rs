@@ -282,7 +282,7 @@ fn reports_pending_readiness_check() {
     let id = cluster.run_one("/web");
     let task = cluster.row(&id).task.clone().unwrap();
     let mut check = |is_ready| {
-        let readiness = Some(Box::new(ReadinessResult { is_ready, last_response: None }));
+        let readiness = Some(Box::new(ReadinessResult { is_ready, ..Default::default() }));
         let status = TaskStatus { readiness, ready: is_ready, ..task.status.clone() };
         let statuses = vec![(task.id.clone(), status)];
         cluster.record(vec![Command::RecordStatuses { agent: task.agent.clone(), statuses }]);

@@ -135,6 +135,7 @@ fn effective(document: &Value) -> Option<RunSpec> {
         on_key_change: Some(options.on_key_change()),
         keep_image: Some(options.keeps_image()),
         wait_for_data_work: Some(options.waits_for_data_work()),
+        ignore_image_check: Some(options.ignores_image_check()),
         ..options
     };
     Some(spec)
