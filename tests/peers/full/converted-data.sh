@@ -44,7 +44,7 @@ echo the conversion has failed >&2
 exit 1'
 check "a service with SQLite starts" deploy 0 notes:1 "$volume"
 
-data() { find "$dir/agent" -path '*notes*/data' -type d; }
+data() { find "$dir/dev" -path '*notes*/data' -type d; }
 has_converted() { [ "$(sqlite3 "$(data)/db" 'SELECT count(*) FROM posts')" = 31 ]; }
 stays() {
     deploy 6 notes:2 "$volume"

@@ -1,19 +1,21 @@
-# A master, an agent with Docker and a registry, for the scripts that release one Compose service in several images. It follows
+# A cluster with Docker and a registry, for the scripts that release one Compose service in several images. It follows
 # common.bash and registry.bash.
 # shellcheck shell=bash disable=SC2154
 require sqlite3:sqlite3
 
 trap 'end_processes; remove_containers_and_images; remove_networks; stop' EXIT
 remove_networks() {
-    docker network ls -q --filter "label=platformd.dir=$dir/agent" | xargs -r docker network rm >/dev/null 2>&1 || true
+    docker network ls -q --filter "label=platformd.dir=$dir/dev" | xargs -r docker network rm >/dev/null 2>&1 || true
 }
 start_registry
 images=127.0.0.1:$registry_port/$project
-mkdir "$dir/docker" "$dir/secrets"
+mkdir "$dir/docker"
 docker_config "127.0.0.1:$registry_port" >"$dir/docker/config.json"
 export DOCKER_CONFIG=$dir/docker
-start_master
-start_docker_agent --service-ports "$service_ports"
+# Only dev has networks of projects without a proxy, which would change the firewall of this machine.
+start_dev --runtime=docker
+wait_for_agents 1
+api /v1/agents | jq -r '.agents[0].id' >"$dir/agent.id"
 
 cp "$(command -v sqlite3)" "$dir/base/bin/"
 ldd "$dir/base/bin/sqlite3" | grep -o '/[^ ]*' | xargs cp -L --parents -t "$dir/base"
@@ -37,7 +39,7 @@ deploy() {
         printf '    %s\n' "image: $images/$2" 'ports: ["8080"]' 'stop_grace_period: 0s' "${@:3}" \
             'x-platformd: {upgradeStrategy: {healthyDeadlineSeconds: 10, minReadySeconds: 1}}'
     } >"$dir/compose.yaml"
-    "$binary" deploy "$dir/compose.yaml" --with-registry-auth --timeout 3m >"$dir/deploy.out" 2>&1 || status=$?
+    "$binary" deploy "$dir/compose.yaml" --with-registry-auth --timeout 2m >"$dir/deploy.out" 2>&1 || status=$?
     cat "$dir/deploy.out"
     [ "$status" = "$1" ]
 }
