@@ -26,11 +26,13 @@ goes_back() { # goes_back TAG TEXT
 check "it goes back after a typo" goes_back typo 'htpd: not found'
 check "it goes back from the wrong port" goes_back port 'had changed no data'
 
-image import:1 'httpd -f -p 127.0.0.1:8080 -h /data & sleep 15; kill $!; wait; echo all >/data/rows; exec httpd -f -p 8080 -h /data'
+data() { find "$dir/dev" -path "*/volumes/$1.*/data" -type d; } # data NAME
+
+image import:1 'httpd -f -p 127.0.0.1:8080 & sleep 15; kill $!; wait; touch /data/rows; exec httpd -f -p 8080' 'EXPOSE 8080'
 awaits_import() {
-    deploy 0 import:1 "$volume" 'healthcheck: {test: "nc -z 127.0.0.1 8080", interval: 1s}'
+    ports='[]' deploy 0 import:1 "$volume" 'healthcheck: {test: "nc 127.0.0.1 8080 </dev/null", interval: 1s}'
     printed 'listens only on loopback'
-    serves import /rows all
+    [ -e "$(data import)/rows" ]
 }
 check "a check that passes on loopback does not end a first import" awaits_import
 
@@ -44,14 +46,13 @@ echo the conversion has failed >&2
 exit 1'
 check "a service with SQLite starts" deploy 0 notes:1 "$volume"
 
-data() { find "$dir/dev" -path '*notes*/data' -type d; }
-has_converted() { [ "$(sqlite3 "$(data)/db" 'SELECT count(*) FROM posts')" = 31 ]; }
+has_converted() { [ "$(sqlite3 "$(data notes)/db" 'SELECT count(*) FROM posts')" = 31 ]; }
 stays() {
     deploy 6 notes:2 "$volume"
     patience=60 soon has_converted
     soon fails_with notes/app 'status 1'
     has /v2/apps/notes/app '.app.container.docker.image | endswith(":2")'
-    [ "$(cat "$(data)/starts")" = 1 ]
+    [ "$(cat "$(data notes)/starts")" = 1 ]
 }
 check "a version that converts it for 30 s and then fails is not replaced by the old one" stays
 finish

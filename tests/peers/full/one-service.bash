@@ -28,7 +28,8 @@ image() {
     docker push -q "$images/$1" >/dev/null
 }
 
-# deploy STATUS NAME:TAG [KEY...]: releases the image as the service NAME/app, with port 8080 and a deadline of 10 s.
+# deploy STATUS NAME:TAG [KEY...]: releases the image as the service NAME/app, with a deadline of 10 s, and with port
+# 8080 unless `ports` is set.
 deploy() {
     local status=0
     {
@@ -36,7 +37,7 @@ deploy() {
         echo "volumes: {data: {}}"
         echo "services:"
         echo "  app:"
-        printf '    %s\n' "image: $images/$2" 'ports: ["8080"]' 'stop_grace_period: 0s' "${@:3}" \
+        printf '    %s\n' "image: $images/$2" "ports: ${ports:-[8080]}" 'stop_grace_period: 0s' "${@:3}" \
             'x-platformd: {upgradeStrategy: {healthyDeadlineSeconds: 10, minReadySeconds: 1}}'
     } >"$dir/compose.yaml"
     "$binary" deploy "$dir/compose.yaml" --with-registry-auth --timeout 2m >"$dir/deploy.out" 2>&1 || status=$?
