@@ -24,6 +24,16 @@ impl Task {
             && record.launch.readiness_check.is_none()
     }
 
+    /// With health checks, it begins only once they pass, so that users see their failures first.
+    pub(crate) fn begin_release_check(&mut self, batch: &mut EffectBatch) {
+        let record = &self.record;
+        let is_new = !record.was_ready && !record.status.ready && record.status.readiness.is_none();
+        if record.launch.release_check.is_some() && is_new && self.passes_checks() {
+            self.record.status.readiness = Some(Box::default());
+            self.check_release(batch);
+        }
+    }
+
     pub(crate) fn check_release(&mut self, batch: &mut EffectBatch) {
         if !self.awaits_release_check() {
             return;

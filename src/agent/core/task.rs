@@ -210,6 +210,7 @@ impl Task {
         let since = self.record.running_since.unwrap_or(batch.now);
         let health = &mut self.record.status.health;
         let should_report = health_evaluation::evaluate(&check, health, result, since, batch.now);
+        self.begin_release_check(batch);
         let ready = self.passes_checks();
         let is_ready_changed = std::mem::replace(&mut self.record.status.ready, ready) != ready;
         let is_slow =

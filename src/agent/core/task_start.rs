@@ -96,7 +96,8 @@ impl Task {
         self.record.running_since = Some(batch.now);
         self.record.status.ip_addresses = started.ip_addresses;
         let launch = &self.record.launch;
-        let is_checked = launch.readiness_check.is_some() || launch.release_check.is_some();
+        let is_checked =
+            launch.readiness_check.is_some() || launch.release_check.is_some() && !self.has_checks();
         self.record.status.readiness = is_checked.then(Box::default);
         if self.record.stop.is_some() {
             batch.save(self.record.task());

@@ -45,18 +45,21 @@ fn a_task_without_checks_is_ready_only_after_it_has_passed_once() {
 }
 
 #[test]
-fn with_health_checks_the_deadline_counts_from_their_first_success() {
+fn with_health_checks_it_begins_at_their_first_success() {
     let launch = a_launch_with_health_check("a", HealthProtocol::Command, 3);
     let mut agent = TestAgent::with_running_task(in_release(launch));
     agent.now = agent.now.plus(DEADLINE);
-    agent.input(checked(Some("")));
-    agent.input(probed(None));
+    agent.input(probed(Some("exit 1")));
+    assert_eq!(status(&agent).readiness, None);
+    assert!(agent.input(probed(None)).contains(&"check release of a".to_owned()));
     agent.input(checked(Some("")));
     assert!(!is_overdue(&agent) && !status(&agent).ready);
     agent.now = agent.now.plus(DEADLINE);
     agent.input(checked(Some("")));
     assert!(is_overdue(&agent));
     agent.input(checked(None));
+    agent.input(probed(Some("exit 1")));
+    agent.input(probed(None));
     assert!(status(&agent).ready);
 }
 
