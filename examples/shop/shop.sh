@@ -70,9 +70,9 @@ deploy() { # deploy DNS_SERVER
     # Datacenters share no secrets, but all storefronts need the same token.
     [ -s "$dir/token" ] || (umask 077 && python3 -c 'import secrets; print(secrets.token_hex(), end="")' >"$dir/token")
     platformd secret set /shop/replication-token <"$dir/token"
-    platformd kv put shop/path "$PATH"
-    platformd kv put shop/dns-server "$1"
-    for service in "${!builds[@]}"; do platformd kv put "shop/build/$service" "${builds[$service]}"; done
+    platformd kv put --detach shop/path "$PATH"
+    platformd kv put --detach shop/dns-server "$1"
+    for service in "${!builds[@]}"; do platformd kv put --detach "shop/build/$service" "${builds[$service]}"; done
     deploy_file shop.yaml
     platformd job deploy audit.yaml
     platformd autoscale shop/storefront --min 2 --max 4 --requests 8
@@ -82,7 +82,7 @@ deploy_prometheus() { # deploy_prometheus DATACENTER ADDRESS
     mkdir -p "$dir/prometheus-$1"
     cp ../monitoring/alerts.yml "$dir/prometheus-$1/"
     sed "s/dc1/$1/; s/127.0.0.1:8080/$2:8080/" ../monitoring/prometheus.yml >"$dir/prometheus-$1/prometheus.yml"
-    platformd kv put shop/prometheus-config "$dir/prometheus-$1"
+    platformd kv put --detach shop/prometheus-config "$dir/prometheus-$1"
     deploy_file observability/prometheus.yaml
 }
 

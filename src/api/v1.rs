@@ -6,6 +6,7 @@ pub(super) mod app_logs;
 mod apps;
 pub(super) mod authority;
 mod autoscaling;
+mod awaited;
 pub(super) mod backup;
 pub(super) mod brake;
 pub(super) mod certificates;

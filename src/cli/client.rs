@@ -1,5 +1,6 @@
 //! Finds the masters of a cluster, and sends requests to them.
 
+pub(crate) mod attempts;
 pub(crate) mod consent;
 pub mod contexts;
 pub mod http;

@@ -1,6 +1,7 @@
 //! Waits for deployments and shows their progress. The master decides their outcome.
 
 pub(crate) mod accepted;
+pub(crate) mod awaited;
 mod output;
 mod ports;
 

@@ -7,7 +7,6 @@ use crate::apps::{self, AppWithSummary, parse_name};
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::{App, Apps};
-use crate::output::print_note;
 use platformd_core::domain::AppId;
 use platformd_core::domain::group::parent_group;
 
@@ -37,19 +36,6 @@ impl Group {
 
     pub(crate) fn apps(&self) -> impl Iterator<Item = &AppWithSummary> {
         self.members.iter().map(|(_, app)| app)
-    }
-
-    /// Stopped apps count as ready, which must not hide that a part of the group does not run.
-    pub(crate) fn note_stopped(&self, is_wanted: impl Fn(&AppId) -> bool) {
-        let mut stopped = self.members.iter().filter(|(id, it)| it.app.is_stopped() && is_wanted(id));
-        match (stopped.next(), stopped.count()) {
-            (None, _) => {}
-            (Some((id, _)), 0) => print_note(&format!("{id} is stopped; 'platformd start {id}' starts it")),
-            (Some((id, _)), others) => print_note(&format!(
-                "{id} and {others} more are stopped; 'platformd start {}' starts them",
-                self.id
-            )),
-        }
     }
 
     /// Whether it is one project, and has no apps in subgroups.

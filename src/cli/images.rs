@@ -24,13 +24,6 @@ impl Images {
         images.filter_map(|it| Some((it, it.digest.as_deref()?)))
     }
 
-    /// Whether both versions have run, and ran different images.
-    pub(crate) fn are_different(&self, version: &str, other: &str) -> bool {
-        let [a, b] = [version, other]
-            .map(|version| self.with_digest(version).map(|(_, digest)| digest).collect::<Vec<_>>());
-        !a.is_empty() && !b.is_empty() && a != b
-    }
-
     /// One line for each image of a version that has a digest.
     pub(crate) fn describe_digests(&self, version: &str) -> Vec<String> {
         let has_several = self.with_digest(version).count() > 1;

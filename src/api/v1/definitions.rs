@@ -1,4 +1,4 @@
-//! `/v1/definitions` and `/v1/versions`: what `platformd deploy`, `status -o yaml` and `rollback` ask for.
+//! `/v1/definitions` and `/v1/versions`: what `platformd deploy` and `status` ask for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

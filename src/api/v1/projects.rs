@@ -18,12 +18,15 @@ use crate::server::write_request::{WriteRequest, deployment_response};
 use crate::wire::changes::{describe_preview, describe_start, left_apps, release_changes};
 use crate::wire::decode::parse_body;
 use platformd_base::env::blocking;
+use platformd_base::store::View;
 use platformd_core::api_types::definitions::{DeployResponse, Warning};
 use platformd_core::api_types::projects::{
     AppRollbackRequest, MESSAGE_BYTES_MAX, ProjectInfo, RollbackRequest,
 };
-use platformd_core::domain::{ActionKind, AppId, AppVersion, SpecVersion, Timestamp};
-use platformd_master::service::{ProjectEdit, project_info};
+use platformd_core::domain::{ActionKind, AppId, AppVersion, Object, Permission, SpecVersion, Timestamp};
+use platformd_master::service::{
+    ProjectEdit, RollbackChoice, StartedDeployment, choose_rollback, project_info,
+};
 
 /// Of the names in `include`, and of warnings.
 const LISTED_MAX: usize = 256;
@@ -101,14 +104,51 @@ pub(super) async fn roll_back_app(
 ) -> Result<Response, ApiError> {
     let body: AppRollbackRequest =
         serde_json::from_value(parse_body(request.json_bytes()?)?).map_err(invalid)?;
-    let version = Timestamp::parse(&body.version)
-        .ok_or_else(|| invalid("invalid 'version'; expected one such as 2026-01-31T12:00:00.000Z"))?;
-    let (id, edit) = (parse_id(&resource)?, ProjectEdit::RollbackApp(SpecVersion(version)));
+    let id = parse_id(&resource)?;
+    let version = if let Some(version) = &body.version {
+        let invalid = || invalid("invalid 'version'; expected one such as 2026-01-31T12:00:00.000Z");
+        SpecVersion(Timestamp::parse(version).ok_or_else(invalid)?)
+    } else {
+        request.caller.note_object(id.as_str());
+        request.caller.authorize(Permission::Deploy, Object::App(&id))?;
+        let view = context.read(/* stale */ false).await?;
+        // The first attempt has changed the versions from which to choose.
+        if let Some(started) = context.service.idempotent_result(&request.options(false))? {
+            return Ok(respond(&context, &started, None));
+        }
+        match choose_version(view, id.clone()).await? {
+            RollbackChoice::Version(version) => version,
+            RollbackChoice::AlreadyUndone(version) => {
+                request.caller.note_unchanged();
+                let already_undone = Some(version.to_string());
+                return Ok(
+                    Json(DeployResponse { already_undone, ..DeployResponse::default() }).into_response()
+                );
+            }
+        }
+    };
+    let edit = ProjectEdit::RollbackApp(version);
     if body.dry_run {
         preview(context, id, edit, request).await
     } else {
         change(context, id, edit, request).await
     }
+}
+
+async fn choose_version(view: View, id: AppId) -> Result<RollbackChoice, ApiError> {
+    if !view.apps.contains(&id) {
+        return Err(ApiError::missing_app(&id));
+    }
+    let none = format!(
+        "{id} has no earlier definition that worked; 'platformd status {id}' lists its versions for --to VERSION"
+    );
+    blocking(move || choose_rollback(&view, &id))
+        .await
+        .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, none))
+}
+
+fn restored_version(edit: &ProjectEdit) -> Option<String> {
+    if let ProjectEdit::RollbackApp(version) = edit { Some(version.to_string()) } else { None }
 }
 
 fn with_notes(notes: &[(AppId, String)]) -> DeployResponse {
@@ -128,7 +168,8 @@ async fn preview(
     let view = context.read(/* stale */ false).await?;
     let work = move || -> Result<DeployResponse, ApiError> {
         let preview = context.service.preview_project(&request.caller, &view, &id, &edit)?;
-        let mut response = with_notes(&preview.warnings);
+        let mut response =
+            DeployResponse { restores_version: restored_version(&edit), ..with_notes(&preview.warnings) };
         response.warnings.extend(left_apps(&view, &request.caller.access, &preview));
         describe_preview(&view, &preview, &mut response);
         Ok(response)
@@ -142,9 +183,15 @@ async fn change(
     edit: ProjectEdit,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
+    let restores_version = restored_version(&edit);
     let started = context.service.edit_project(id, edit, request.options(false)).await?;
-    let (state, mut response) = (context.store().snapshot(), with_notes(&started.warnings));
-    describe_start(&state, &started, &mut response);
+    Ok(respond(&context, &started, restores_version))
+}
+
+fn respond(context: &Context, started: &StartedDeployment, restores_version: Option<String>) -> Response {
+    let state = context.store().snapshot();
+    let mut response = DeployResponse { restores_version, ..with_notes(&started.warnings) };
+    describe_start(&state, started, &mut response);
     if let Some(row) = state.find_deployment(&started.deployment) {
         let defined = row.changes.iter().filter(|change| change.after.is_some());
         let mut apps: BTreeSet<AppId> = defined.map(|change| change.app.clone()).collect();
@@ -158,5 +205,5 @@ async fn change(
         apps.extend(services);
         response.apps = apps.into_iter().collect();
     }
-    Ok(deployment_response(StatusCode::OK, &json!(response), &started))
+    deployment_response(StatusCode::OK, &json!(response), started)
 }

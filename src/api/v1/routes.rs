@@ -305,6 +305,11 @@ pub(crate) fn all() -> Vec<Route> {
             .body("ProgressRequest")
             .ok("Progress")
             .read_only(),
+        route("POST /v1/progress/changes", View, super::awaited::list, "List the changes to wait for")
+            .scoped(Filtered)
+            .body("AwaitedSubject")
+            .ok("AwaitedChanges")
+            .read_only(),
         route("GET /v1/projects/{group}", View, projects::show, "Show a project with its releases")
             .scoped(Path)
             .query("stale")

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
+use super::attempts::outcome_unknown;
 use super::http::{MasterClient, Response};
 use super::master_address::MasterAddress;
 use crate::output::screen::ask_on_terminal;
@@ -60,8 +61,10 @@ pub(super) async fn send_with_consent<F: Future<Output = Result<Response, ExitEr
     send: impl Fn(String) -> F,
 ) -> Result<Response, ExitError> {
     let (mut target, mut accepted) = (path.to_owned(), BTreeSet::<String>::new());
+    let mut may_have_changed = false;
     loop {
-        let response = send(target).await?;
+        let response = send(target).await?.after_attempts(master, may_have_changed)?;
+        may_have_changed = response.is_retry;
         if response.code != ErrorCode::Hazard {
             return Ok(response);
         }
@@ -79,7 +82,10 @@ pub(super) async fn send_with_consent<F: Future<Output = Result<Response, ExitEr
                     format!("this change was not made; to accept that, {advice}"),
                 )
             };
-            ask_on_terminal("Go on?").ok_or_else(refusal)??;
+            match ask_on_terminal("Go on?").ok_or_else(refusal).and_then(|answer| answer) {
+                Err(_) if may_have_changed => return Err(outcome_unknown("the hazard was not accepted")),
+                answer => answer?,
+            }
         }
         let kinds: Vec<&str> = accepted.iter().map(String::as_str).collect();
         target = format!("{path}{}accept={}", if path.contains('?') { '&' } else { '?' }, kinds.join(","));

@@ -35,13 +35,13 @@ const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// An upload ends when the master ends it.
 const UPLOAD_TIMEOUT: Duration = Duration::MAX;
 
-/// Takes a POST request, but changes nothing.
+/// These take a POST request, but change nothing.
 pub(crate) const PROGRESS_PATH: &str = "/v1/progress";
+pub(crate) const AWAITED_PATH: &str = "/v1/progress/changes";
 
 const PASSWORD_ADVICE: &str = " On a master, 'status', 'ps', 'agents list' and 'logs' use its password if you run them with \
                                sudo. Otherwise pass --http-credentials with /etc/platformd/credentials of a master.";
-pub(super) const UPGRADE_ADVICE: &str =
-    "this command needs masters of 0.4.0 or later, so upgrade the masters first";
+pub(super) const UPGRADE_ADVICE: &str = "this command needs newer masters, so upgrade the masters first";
 
 pub struct Response {
     pub status: StatusCode,
@@ -189,7 +189,7 @@ async fn send_with_retries(
 ) -> Result<Response, ExitError> {
     let key = random_uuid().hyphenated().to_string();
     let mut until = None;
-    let mut attempts = 0;
+    let (mut attempts, mut may_have_changed) = (0, false);
     loop {
         let is_retry = attempts > 0;
         attempts += 1;
@@ -200,14 +200,18 @@ async fn send_with_retries(
                     && (is_retry || response.code != ErrorCode::DatacenterUnreachable)
             }
             Err(failure) => {
-                failure.may_have_changed |= is_retry;
-                failure.may_have_changed && master.url.has_several()
+                failure.may_have_changed |= may_have_changed;
+                (is_retry || failure.may_have_changed) && master.url.has_several()
             }
         };
         let until = *until.get_or_insert_with(|| Instant::now() + CHANGE_RETRY_TIMEOUT);
         if !may_retry || (Instant::now() >= until && attempts >= master.url.all().len()) {
-            return Ok(Response { is_retry, ..result? });
+            return result?.after_attempts(master, may_have_changed);
         }
+        may_have_changed |= match &result {
+            Ok(response) => !response.rules_out_change(),
+            Err(failure) => failure.may_have_changed,
+        };
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -219,7 +223,7 @@ async fn send_with_key(
     body: Option<Json>,
     key: Option<&str>,
 ) -> Result<Response, NoResponse> {
-    let limit = if method == Method::GET || path == PROGRESS_PATH { READ_TIMEOUT } else { WRITE_TIMEOUT };
+    let limit = if method == Method::GET || is_about_progress(path) { READ_TIMEOUT } else { WRITE_TIMEOUT };
     let body = encode(body);
     let send = |connection| {
         let mut request = Request::builder().method(&method).header(header::ACCEPT, "application/json");
@@ -235,9 +239,13 @@ async fn send_with_key(
     master.exchange(effect(&method, path), limit, send).await
 }
 
+fn is_about_progress(path: &str) -> bool {
+    [PROGRESS_PATH, AWAITED_PATH].contains(&path)
+}
+
 fn effect(method: &Method, path: &str) -> Effect {
     let is_simulation = path.split('?').next() == Some("/v1/what-if");
-    if method.is_safe() || is_simulation || path == PROGRESS_PATH { Effect::Reads } else { Effect::Writes }
+    if method.is_safe() || is_simulation || is_about_progress(path) { Effect::Reads } else { Effect::Writes }
 }
 
 /// A response with an unparsed body.

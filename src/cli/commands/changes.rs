@@ -23,8 +23,8 @@ use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::domain::AppId;
 
-/// Maximum number of earlier versions that `rollback` and `start` examine.
-pub(super) const COMPARED_VERSIONS_MAX: usize = 20;
+/// Maximum number of earlier versions that `start` examines.
+const COMPARED_VERSIONS_MAX: usize = 20;
 
 pub(crate) async fn scale(
     master: &MasterClient,

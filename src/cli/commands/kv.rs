@@ -18,9 +18,10 @@ use crate::client::http::{self, MasterClient, RawResponse, encode_segment, send_
 use crate::client::json::Json;
 use crate::client::marathon::Apps;
 use crate::documents::{Documents, invalid, print_warnings};
+use crate::follow::awaited::{Subject, follow_work};
 use crate::output::terminal::escape_line;
 use crate::output::{print, print_bytes, print_note};
-use crate::{ExitError, MasterAddress, exit_code};
+use crate::{ExitError, FollowFlags, MasterAddress, exit_code};
 use platformd_core::state::kv::FLAGS_PREFIX;
 
 /// Timeout of requests that do not wait for a change.
@@ -65,6 +66,8 @@ pub enum KvCommand {
         /// Write only if the key has this index, as 'kv ls --long' shows it; 0 if it must not exist
         #[arg(long, value_name = "INDEX")]
         cas: Option<u64>,
+        #[command(flatten)]
+        follow: FollowFlags,
     },
     /// List keys
     #[command(alias = "list")]
@@ -143,12 +146,12 @@ impl Entry {
 pub(crate) async fn run(command: KvCommand) -> Result<(), ExitError> {
     match command {
         KvCommand::Get { master, key } => get(&master.connect()?, &key).await,
-        KvCommand::Put { master, key, value, file, cas } => {
+        KvCommand::Put { master, key, value, file, cas, follow } => {
             let value = match (value, file) {
                 (Some(value), _) => read_value(&value)?,
                 (None, file) => read(file.as_deref().unwrap_or(Path::new("-")))?,
             };
-            put(&master.connect()?, &key, value, cas).await
+            put(&master.connect()?, &key, value, cas, &follow).await
         }
         KvCommand::Ls { master, prefix, long: true, .. } => list_long(&master.connect()?, &prefix).await,
         KvCommand::Ls { master, prefix, recursive, .. } => list(&master.connect()?, &prefix, recursive).await,
@@ -236,7 +239,13 @@ async fn get(master: &MasterClient, key: &str) -> Result<(), ExitError> {
     if std::io::stdout().is_terminal() && !response.body.ends_with(b"\n") { print("\n") } else { Ok(()) }
 }
 
-async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>) -> Result<(), ExitError> {
+async fn put(
+    master: &MasterClient,
+    key: &str,
+    value: Vec<u8>,
+    cas: Option<u64>,
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
     let before =
         request(master, Method::GET, &format!("{}?raw", key_path(key)), Bytes::new(), TIMEOUT).await?;
     let is_same = before.status.is_success() && before.body == value;
@@ -244,8 +253,8 @@ async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>)
     let response =
         request(master, Method::PUT, &format!("{}{condition}", key_path(key)), value, TIMEOUT).await?;
     if response.body == "true" {
-        if !is_same {
-            print_affected_apps(master, key).await;
+        if !is_same && print_affected_apps(master, key).await {
+            follow_work(master, &Subject::Key(key.to_owned()), flags).await?;
         }
         return Ok(());
     }
@@ -255,15 +264,16 @@ async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>)
     )))
 }
 
-/// Prints which apps get the new value of a key as environment variable or file.
-async fn print_affected_apps(master: &MasterClient, key: &str) {
-    // Errors are ignored, since the key has already been written.
-    let Apps { apps } = http::get(master, "/v2/apps").await.unwrap_or_default();
-    for app in apps.iter().filter(|app| app.uses_key(key) && app.instances > 0) {
+/// Prints which apps get the new value of a key as environment variable or file. Returns whether there may be any.
+async fn print_affected_apps(master: &MasterClient, key: &str) -> bool {
+    let Ok(Apps { mut apps }) = http::get(master, "/v2/apps?embed=apps.pods").await else { return true };
+    apps.retain(|app| app.uses_key(key) && app.instances > 0);
+    for app in &apps {
         let is_signalled = app.upgrade_strategy.on_key_change.as_deref() == Some("signal");
         let what = if is_signalled { "gets SIGHUP" } else { "restarts" };
         print_note(&format!("{} {what}, because it uses key {key}", app.id));
     }
+    !apps.is_empty()
 }
 
 /// Without `recursive`, keys below `prefix` are cut after the next slash.

@@ -3,12 +3,10 @@
 //! It replaces a running deployment, since that is usually the one to undo.
 
 mod unchanged;
-pub(super) mod version;
 
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use self::version::{RollbackTarget, find_rollback_target};
 use super::deploy::preview;
 use super::releases;
 use crate::client::consent::print_hazards;
@@ -79,6 +77,9 @@ async fn post(
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
         return Err(ExitError::new(invalid_code, error_message(&response.body)));
     }
+    if response.status == StatusCode::CONFLICT {
+        return Err(ExitError::new(exit_code::FAILED, error_message(&response.body)));
+    }
     response.into_result(master)
 }
 
@@ -127,7 +128,7 @@ async fn roll_back_project(
     if flags.follow.detach {
         return Ok(());
     }
-    unchanged::wait_until_up(master, id, &released, flags.follow.timeout.saturating_sub(started.elapsed()))
+    unchanged::wait_until_up(master, id, released, flags.follow.timeout.saturating_sub(started.elapsed()))
         .await
 }
 
@@ -158,48 +159,39 @@ async fn roll_back_app(master: &MasterClient, id: AppId, flags: &RollbackFlags) 
             format!("{id} is an app, and --include, --secrets and --message are for projects; remove them");
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    let versions = apps::versions(master, &id).await?;
-    let versions: Vec<&str> = versions.iter().map(String::as_str).collect();
-    let of_release = version_in_release(master, &id, flags.to.as_deref()).await?;
-    let version = match of_release.as_deref().or(flags.to.as_deref()) {
-        Some(version) if versions.contains(&version) => version,
-        Some(version) => {
-            let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
-            return Err(ExitError::new(exit_code::USAGE, text));
-        }
-        None => match find_rollback_target(master, &id, &app, &versions).await? {
-            RollbackTarget::Version(version) => version,
-            RollbackTarget::AlreadyRolledBack { undone } => {
-                return follow_automatic(master, id, &app, undone, flags).await;
-            }
-        },
-    };
-    let request = |dry_run: bool| Json::of(&AppRollbackRequest { version: version.to_owned(), dry_run });
+    let to = if let Some(to) = &flags.to { Some(named_version(master, &id, to).await?) } else { None };
+    let request = |version: Option<String>, dry_run: bool| Json::of(&AppRollbackRequest { version, dry_run });
     let resource = format!("apps{id}");
     let invalid_code = if app.is_pod() { exit_code::USAGE } else { exit_code::FAILED };
-    review(post(master, &resource, request(true), invalid_code).await?, flags)?;
+    let planned = post(master, &resource, request(to.clone(), true), invalid_code).await?;
+    if let Some(undone) = &planned.already_undone {
+        return follow_automatic(master, id, &app, undone, flags).await;
+    }
+    let version = to.or_else(|| planned.restores_version.clone()).unwrap_or_default();
+    review(planned, flags)?;
     if flags.dry_run {
         return Ok(());
     }
-    let response = post(master, &resource, request(false), invalid_code).await?;
+    // Another deployment may have begun since the dry run.
+    let response = post(master, &resource, request(Some(version.clone()), false), invalid_code).await?;
     print(&format!("{id}: back to version {version}\n"))?;
     follow_rollback(master, DeployResponse { apps: vec![id], ..response }, &flags.follow).await
 }
 
-/// `None` unless `to` is the number of a release that has the app.
-async fn version_in_release(
-    master: &MasterClient,
-    id: &AppId,
-    to: Option<&str>,
-) -> Result<Option<String>, ExitError> {
-    let (Some(project), Some(number)) = (id.project(), to.and_then(|to| to.parse::<u32>().ok())) else {
-        return Ok(None);
-    };
-    let releases = releases::read_project(master, &project).await?.releases;
-    Ok(releases
-        .into_iter()
-        .find(|release| release.number == number)
-        .and_then(|mut release| release.versions.remove(id)))
+/// `to` is a version, or the number of a release that has the app.
+async fn named_version(master: &MasterClient, id: &AppId, to: &str) -> Result<String, ExitError> {
+    let mut version = to.to_owned();
+    if let (Some(project), Ok(number)) = (id.project(), to.parse::<u32>()) {
+        let mut releases = releases::read_project(master, &project).await?.releases.into_iter();
+        let release = releases.find(|release| release.number == number);
+        version = release.and_then(|mut release| release.versions.remove(id)).unwrap_or(version);
+    }
+    let versions = apps::versions(master, id).await?;
+    if !versions.contains(&version) {
+        let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    Ok(version)
 }
 
 async fn follow_automatic(

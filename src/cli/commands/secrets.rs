@@ -10,12 +10,13 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use tokio::time::{Instant, sleep};
 
+use crate::client::attempts::outcome_unknown;
 use crate::client::http::{MasterClient, Response, send, send_bytes};
 use crate::client::json::Json;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print, print_note};
-use crate::{ChangeAddress, ExitError, MasterAddress, OutputFormat, exit_code};
+use crate::{ChangeAddress, ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::secrets::{NewRecoveryKey, SecretInfo, SecretList, SecretStorage};
 use platformd_core::domain::parse_secret_name;
 
@@ -69,6 +70,8 @@ pub enum AppSecretCommand {
         /// Store a file instead; repeat it for values that belong together, such as a certificate and its key
         #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["name", "generate"])]
         from_file: Vec<String>,
+        #[command(flatten)]
+        follow: FollowFlags,
         /// Catches a value on the command line, so that no error repeats it.
         #[arg(hide = true)]
         unexpected: Vec<String>,
@@ -112,17 +115,17 @@ pub async fn run(command: AppSecretCommand) -> Result<(), ExitError> {
             "the value is read from standard input, since other users can see arguments: platformd secret set NAME \
              < FILE",
         )),
-        AppSecretCommand::Set { master, name: Some(name), generate: true, .. } => {
-            set::generate(&master.connect()?, &parse_name(&name)?).await
+        AppSecretCommand::Set { master, name: Some(name), generate: true, follow, .. } => {
+            set::generate(&master.connect()?, &parse_name(&name)?, &follow).await
         }
-        AppSecretCommand::Set { master, name: Some(name), .. } => {
+        AppSecretCommand::Set { master, name: Some(name), follow, .. } => {
             let (master, name) = (master.connect()?, parse_name(&name)?);
             let value = set::read_value(&name)?;
-            set::set(&master, vec![(name, value)]).await
+            set::set(&master, vec![(name, value)], &follow).await
         }
-        AppSecretCommand::Set { master, from_file, .. } => {
+        AppSecretCommand::Set { master, from_file, follow, .. } => {
             let values = from_file.iter().map(|flag| set::read_file(flag)).collect::<Result<_, _>>()?;
-            set::set(&master.connect()?, values).await
+            set::set(&master.connect()?, values, &follow).await
         }
         AppSecretCommand::List { master, output } => list(&master.connect()?, output).await,
         AppSecretCommand::Delete { master, name, force } => {
@@ -214,13 +217,20 @@ async fn send_patiently(
     path: &str,
     body: Bytes,
 ) -> Result<Response, ExitError> {
-    let until = Instant::now() + RETRY_TIMEOUT;
+    let (until, mut may_have_changed) = (Instant::now() + RETRY_TIMEOUT, false);
     loop {
-        let raw = send_bytes(master, method.clone(), path, body.clone(), WRITE_TIMEOUT).await?;
+        let raw = match send_bytes(master, method.clone(), path, body.clone(), WRITE_TIMEOUT).await {
+            Err(_) if may_have_changed => {
+                return Err(outcome_unknown(&format!("master {} does not respond", master.url)));
+            }
+            raw => raw?,
+        };
+        let response = Response::new(raw.status, &raw.headers, &raw.body);
         let is_temporary = [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&raw.status);
         if !is_temporary || Instant::now() >= until {
-            return Ok(Response::new(raw.status, &raw.headers, &raw.body));
+            return response.after_attempts(master, may_have_changed);
         }
+        may_have_changed |= !method.is_safe() && !response.rules_out_change();
         sleep(RETRY_INTERVAL).await;
     }
 }

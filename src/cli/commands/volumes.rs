@@ -12,10 +12,10 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
-use crate::apps::{self, parse_name};
+use crate::apps::parse_name;
 use crate::client::http::{self, MasterClient, Response, error_message, send, send_change};
 use crate::client::json::Json;
-use crate::follow::{Change, ChangeKind, follow};
+use crate::follow::awaited::{Subject, follow_work};
 use crate::output::screen::{Screen, confirm};
 use crate::output::table::{Column, Width, column, format_table, rounded_to_nearest};
 use crate::output::{now, print, print_note};
@@ -264,19 +264,16 @@ async fn attach(
     Ok(volume)
 }
 
-/// After `--replace`, waits until the replaced instance has stopped and the app is ready.
+/// Waits for the apps that start with the volume, and for the migrations that its data causes.
 async fn wait_for_swap(
     master: &MasterClient,
     volume: &VolumeInfo,
     flags: &RestoreFlags,
 ) -> Result<(), ExitError> {
-    // The volume of a project is replaced only while its apps are stopped.
-    if flags.replace.is_none() || flags.follow.detach || !apps::exists(master, &volume.app).await? {
+    if flags.add {
         return Ok(());
     }
-    let version = apps::find(master, &volume.app).await?.version;
-    let change = Change::new(volume.app.clone(), String::new(), version, ChangeKind::Scale);
-    follow(master, &[change], &flags.follow).await
+    follow_work(master, &Subject::VolumeOf(volume.app.clone()), &flags.follow).await
 }
 
 async fn purge_named(master: &MasterClient, names: Vec<String>) -> Result<(), ExitError> {

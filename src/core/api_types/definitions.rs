@@ -60,6 +60,12 @@ pub struct DeployResponse {
     /// The migrations that a rollback waits for, but does not change. It succeeds even if they fail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<AppId>,
+    /// The version to which the rollback of one app goes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restores_version: Option<String>,
+    /// That rollback changes nothing, because the unsuccessful upgrade to this version has been rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub already_undone: Option<String>,
 }
 
 /// A job or an autoscaling policy of the request.

@@ -10,6 +10,7 @@ pub mod app_data;
 pub mod apps;
 pub mod authority;
 pub mod autoscaling;
+pub mod awaited;
 pub mod brake;
 pub mod certificates;
 pub mod datacenters;

@@ -79,7 +79,8 @@ pub enum ReleaseResult {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct AppRollbackRequest {
-    pub version: String,
+    /// By default, the last other one that worked.
+    pub version: Option<String>,
     #[serde(default)]
     pub dry_run: bool,
 }

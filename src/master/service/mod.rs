@@ -5,6 +5,7 @@
 
 mod app_health;
 mod autoscaling;
+mod awaited;
 mod brake;
 mod caller;
 mod certificates;
@@ -25,6 +26,7 @@ pub mod notifications;
 mod quotas;
 mod rebalance;
 mod recoveries;
+mod rollback_choice;
 mod secrets;
 mod settings;
 pub mod status;
@@ -50,6 +52,7 @@ use platformd_core::state::{Applied, Command, InstanceRow, RequestKey};
 use platformd_core::what_if::ResilienceReport;
 
 pub use app_health::{AppHealth, app_health};
+pub use awaited::awaited_changes;
 pub use caller::{AuditNotes, Caller};
 pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCertificate, host_statuses};
 use change_queue::ChangeQueue;
@@ -81,6 +84,7 @@ pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use recoveries::{BackupSeries, earlier_recovery, find_owner, plan_recovery, recovery_hazard};
+pub use rollback_choice::{RollbackChoice, choose_rollback};
 pub use secrets::{Replace, SecretOutcome, secret_storage};
 pub use tasks::KillMode;
 pub use tokens::token_digest;

@@ -129,7 +129,7 @@ const CASES: &[Case] = &[
     (Stopped, "backup verify FILE", &[("Volumes:      1", "iprq")]),
     (
         Running,
-        "secret set --from-file /shop/key=FILE",
+        "secret set --from-file /shop/key=FILE -d",
         &[("keeps its old password", "ipq"), ("exit 0", KINDS)],
     ),
     (Running, "delete shop/db -d", &[("takes it back", "iprq"), (STAYS, "qh"), ("exit 0", KINDS)]),

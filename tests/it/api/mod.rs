@@ -52,4 +52,5 @@ mod serving;
 mod status;
 mod tasks;
 pub mod test_api;
+mod verdicts;
 mod what_if;

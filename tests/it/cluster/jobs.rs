@@ -144,7 +144,7 @@ fn names_cause_of_automatic_changes() {
     let (code, _, errors) =
         run(api, &["run", "--name", "greet", "--env-key", "GREETING=greeting", "--", command]);
     assert_eq!(code, 0, "{errors}");
-    let change = |value: &str| run(api, &["kv", "put", "greeting", value]).2;
+    let change = |value: &str| run(api, &["kv", "put", "greeting", value, "-d"]).2;
     assert_eq!(change("hello"), "");
     assert_eq!(change("bad"), "note: /greet restarts, because it uses key greeting\n");
     let messages = eventually("the restart is rolled back", || {

@@ -103,7 +103,7 @@ fn changed_key_replaces_instances_with_the_old_value() {
     let old = cluster.running("/shop", 1)[0]["id"].clone();
     let output = || run(api, &["logs", "shop"]).1;
     eventually("the first value arrives", || (output() == "db=one\n").then_some(()));
-    assert_eq!(run(api, &["kv", "put", "shop/db", "two"]).0, 0);
+    assert_eq!(run(api, &["kv", "put", "shop/db", "two", "-d"]).0, 0);
     assert_eq!(run(api, &["wait", "shop"]).0, 0);
     assert_ne!(cluster.running("/shop", 1)[0]["id"], old, "wait returns after the replacement");
     eventually("the second value arrives", || (output() == "db=two\n").then_some(()));

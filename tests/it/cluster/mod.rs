@@ -4,6 +4,7 @@ mod agents;
 mod attention;
 mod bad_days;
 mod brake;
+mod caused_work;
 mod check_targets;
 mod cli;
 mod compose;

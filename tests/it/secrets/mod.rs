@@ -285,7 +285,7 @@ fn sets_secrets_together_and_names_their_apps() {
     apply(&cluster.api, "/shop/api", &cluster.app());
     cluster.take("out", "one");
     cluster.write_private("value", "two");
-    let flags = ["secret", "set", "--from-file", "/shop/db=value", "--from-file", "/shop/user=-"];
+    let flags = ["secret", "set", "--from-file", "/shop/db=value", "--from-file", "/shop/user=-", "-d"];
     let (code, out, _) = cluster.run(&flags, b"ann");
     assert_eq!(
         (code, out.as_str()),

@@ -11,8 +11,9 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 
 use super::{parse_name, print_warnings, send_patiently, usage};
 use crate::client::http::MasterClient;
+use crate::follow::awaited::{Subject, follow_work};
 use crate::output::print;
-use crate::{ExitError, exit_code};
+use crate::{ExitError, FollowFlags, exit_code};
 use platformd_base::env::text::{self, TextError};
 use platformd_base::transport::random_text;
 use platformd_core::api_types::secrets::{
@@ -30,7 +31,11 @@ async fn existing(master: &MasterClient) -> Result<Vec<SecretInfo>, ExitError> {
     Ok(response.into_result::<SecretList>(master)?.secrets)
 }
 
-pub(super) async fn generate(master: &MasterClient, name: &str) -> Result<(), ExitError> {
+pub(super) async fn generate(
+    master: &MasterClient,
+    name: &str,
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
     if existing(master).await?.iter().any(|secret| secret.name == name) {
         return print(&format!("{name}: unchanged\n"));
     }
@@ -38,33 +43,56 @@ pub(super) async fn generate(master: &MasterClient, name: &str) -> Result<(), Ex
         random_text::<96>().map_err(|error| ExitError::new(exit_code::FAILED, format!("secret {error}")))?;
     // Other characters would need quoting in URLs and in settings.
     let value = random.bytes().filter(u8::is_ascii_alphanumeric).take(GENERATED_CHARS).collect();
-    report(&store(master, vec![(name.to_owned(), value)]).await?, &[])
+    change(master, vec![(name.to_owned(), value)], &[], flags).await
 }
 
-pub(super) async fn set(master: &MasterClient, values: Vec<(String, Vec<u8>)>) -> Result<(), ExitError> {
+pub(super) async fn set(
+    master: &MasterClient,
+    values: Vec<(String, Vec<u8>)>,
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
     let mut before = existing(master).await?;
     before.retain(|secret| values.iter().any(|(name, _)| *name == secret.name));
     for secret in &mut before {
         secret.apps.retain(|app| !secret.protected_apps.contains(app));
     }
-    report(&store(master, values).await?, &before)
+    change(master, values, &before, flags).await
 }
 
-/// Setting the same values twice changes nothing, so the request can be repeated.
+async fn change(
+    master: &MasterClient,
+    values: Vec<(String, Vec<u8>)>,
+    before: &[SecretInfo],
+    flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let (results, is_retry) = store(master, values).await?;
+    report(&results, before)?;
+    let changed = results.into_iter().filter(|it| is_retry || it.result != SecretResultKind::Unchanged);
+    let names: Vec<String> = changed.map(|it| it.name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    follow_work(master, &Subject::Secrets(names), flags).await
+}
+
+/// Setting the same values twice changes nothing, so the request can be repeated. Also returns whether an earlier attempt
+/// may have set them.
 async fn store(
     master: &MasterClient,
     values: Vec<(String, Vec<u8>)>,
-) -> Result<Vec<SecretResult>, ExitError> {
+) -> Result<(Vec<SecretResult>, bool), ExitError> {
     if let [(name, value)] = values.as_slice() {
         let response =
             send_patiently(master, Method::PUT, &format!("/v1/secrets{name}"), value.clone().into()).await?;
-        return Ok(vec![response.into_result(master)?]);
+        let is_retry = response.is_retry;
+        return Ok((vec![response.into_result(master)?], is_retry));
     }
     let encode = |(name, value)| NewSecret { name, value: BASE64_STANDARD.encode::<Vec<u8>>(value) };
     let body = serde_json::to_vec(&NewSecrets { secrets: values.into_iter().map(encode).collect() });
     let response =
         send_patiently(master, Method::POST, "/v1/secrets", body.unwrap_or_default().into()).await?;
-    Ok(response.into_result::<SecretResults>(master)?.results)
+    let is_retry = response.is_retry;
+    Ok((response.into_result::<SecretResults>(master)?.results, is_retry))
 }
 
 fn report(results: &[SecretResult], before: &[SecretInfo]) -> Result<(), ExitError> {

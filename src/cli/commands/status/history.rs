@@ -4,7 +4,6 @@ use crate::apps::{self, api_path};
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::App;
-use crate::commands::rollback::version::unsuccessful_versions;
 use crate::definitions::changed_fields;
 use crate::images::Images;
 use crate::output::screen::truncate;
@@ -45,13 +44,15 @@ impl VersionHistory {
         let versions = apps::versions(master, id).await?;
         let left_out = versions.len().saturating_sub(limit);
         let recorded: VersionList = get(master, &format!("/v1/versions?app={id}")).await.unwrap_or_default();
-        let unsuccessful = unsuccessful_versions(master, id, &recorded).await.unwrap_or_default();
         let mut listed = Vec::new();
         for version in versions.into_iter().take(limit + 1) {
             // Empty if the version has been deleted meanwhile.
             let definition =
                 get(master, &format!("{}/versions/{version}", api_path(id))).await.unwrap_or_default();
-            let is_unsuccessful = unsuccessful.unproven.contains(&version);
+            let is_unsuccessful = recorded
+                .versions
+                .iter()
+                .any(|it| it.version == version && it.is_unsuccessful && !it.has_worked);
             listed.push(ListedVersion { version, definition, is_unsuccessful });
         }
         let predecessor = if left_out > 0 { listed.pop().map(|earlier| earlier.definition) } else { None };

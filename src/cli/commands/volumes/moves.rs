@@ -83,7 +83,8 @@ pub(super) async fn run(master: &MasterClient, flags: MoveFlags) -> Result<(), E
             ));
         }
     };
-    Err(ExitError::new(exit_code::FAILED, failure))
+    let code = if ended.failure.is_some() { exit_code::FAILED } else { exit_code::NOT_RUNNING };
+    Err(ExitError::new(code, failure))
 }
 
 async fn cancel(master: &MasterClient, name: &str) -> Result<(), ExitError> {

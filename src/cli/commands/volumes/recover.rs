@@ -10,9 +10,10 @@ use super::body_of;
 use crate::client::consent::print_hazards;
 use crate::client::http::{MasterClient, encode_segment, get_optional, send};
 use crate::client::json::Json;
+use crate::follow::awaited::{Subject, follow_work};
 use crate::output::table::{age, join};
 use crate::output::{now, print, print_note};
-use crate::{ExitError, exit_code};
+use crate::{ExitError, FollowFlags, exit_code};
 use platformd_core::api_types::recoveries::{AcceptedLoss, RecoveryInfo, RecoveryRequest, RecoveryStatus};
 use platformd_core::api_types::volumes::VolumeInfo;
 use platformd_core::domain::{AppId, VolumeStatus, format_size, parse_duration};
@@ -156,23 +157,21 @@ fn describe_replaced(info: &RecoveryInfo) -> Option<String> {
 
 async fn follow(master: &MasterClient, started: &RecoveryInfo, timeout: Duration) -> Result<(), ExitError> {
     let RecoveryInfo { app, hostname, volume, .. } = started;
-    let (started_at, mut switched_at, mut shown) = (Instant::now(), None, String::new());
-    let apps = |info: &RecoveryInfo| join(info.starting.iter().map(AppId::as_str), ", ");
-    let path = format!("{RECOVERIES_PATH}/{}", encode_segment(volume.as_str()));
+    let (path, mut shown) = (format!("{RECOVERIES_PATH}/{}", encode_segment(volume.as_str())), None);
     let ended = poll(master, &path, |info: &RecoveryInfo| {
         let line = match info.status {
             RecoveryStatus::Downloading => format!("downloading to {hostname}\n"),
             RecoveryStatus::Stopping => "stopping the tasks of the volume\n".to_owned(),
-            RecoveryStatus::Starting => format!("starting {}\n", apps(info)),
-            RecoveryStatus::Attached | RecoveryStatus::Done | RecoveryStatus::Failed => return Ok(true),
             RecoveryStatus::Checked | RecoveryStatus::Unknown => String::new(),
+            RecoveryStatus::Starting
+            | RecoveryStatus::Attached
+            | RecoveryStatus::Done
+            | RecoveryStatus::Failed => return Ok(true),
         };
-        if line != shown {
+        if shown.replace(info.status) != Some(info.status) {
             print(&line)?;
-            shown = line;
         }
-        Ok(info.status == RecoveryStatus::Starting
-            && switched_at.get_or_insert_with(Instant::now).elapsed() >= timeout)
+        Ok(false)
     });
     let ended = ended.await?;
     if let Some(reason) = &ended.failure {
@@ -184,16 +183,32 @@ async fn follow(master: &MasterClient, started: &RecoveryInfo, timeout: Duration
     }
     describe_replaced(&ended).iter().for_each(|line| print_note(line));
     let place = format!("volume {} on {hostname}", volume.short());
-    match ended.status {
-        RecoveryStatus::Starting => Err(failed(format!(
-            "the data is in {place}, but these apps are not ready: {}; see 'platformd status {app}'",
-            apps(&ended)
-        ))),
-        RecoveryStatus::Attached => {
-            print(&format!("{app} has the data in {place}, and uses it when you start or deploy it\n"))
-        }
-        _ => print(&format!("{app} runs with {place}. Done in {} s.\n", started_at.elapsed().as_secs())),
+    if ended.status == RecoveryStatus::Attached {
+        return print(&format!("{app} has the data in {place}, and uses it when you start or deploy it\n"));
     }
+    wait_for_apps(master, &path, app, timeout)
+        .await
+        .map_err(|error| ExitError::new(error.code, format!("the data is in {place}, but {error}")))?;
+    print(&format!("{app} runs with {place}\n"))
+}
+
+async fn wait_for_apps(
+    master: &MasterClient,
+    path: &str,
+    owner: &AppId,
+    timeout: Duration,
+) -> Result<(), ExitError> {
+    let switched_at = Instant::now();
+    follow_work(master, &Subject::VolumeOf(owner.clone()), &FollowFlags { detach: false, timeout }).await?;
+    // That leaves out an app whose other instances wait for volumes of their own.
+    let has_ended = |info: &RecoveryInfo| Ok(info.starting.is_empty() || switched_at.elapsed() >= timeout);
+    let starting = poll(master, path, has_ended).await?.starting;
+    if starting.is_empty() {
+        return Ok(());
+    }
+    let apps = join(starting.iter().map(AppId::as_str), ", ");
+    let text = format!("these apps are not ready: {apps}; see 'platformd status {owner}'");
+    Err(ExitError::new(exit_code::NOT_RUNNING, text))
 }
 
 /// After `restore` or `import`, says what has become of the directories that the volume lacked.

@@ -1,6 +1,7 @@
 //! Tokens, roles and scopes. The scope in these tests is `/shop`, and its neighbour is `/shopping`.
 
 mod audit;
+mod awaited;
 mod datacenters;
 mod definitions;
 mod every_day;

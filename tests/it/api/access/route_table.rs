@@ -145,6 +145,7 @@ impl Objects {
             ("POST" | "PUT", "/v2/groups" | "/v2/groups/{group}") => json!({"id": id("group")}),
             (_, "/v2/tasks/delete") => json!({"ids": [self.task]}),
             ("POST", "/v1/images") => json!({"app": id("web"), "config": "{}"}),
+            (_, "/v1/progress/changes") => json!({"id": id("web")}),
             (_, "/v1/restart") => json!({"apps": [id("web")]}),
             (_, "/v1/definitions") => json!({"definitions": [container(&id("other"))]}),
             ("POST", "/v1/jobs" | "/v0/scheduled-jobs") => job(&format!("{}.other", self.scope)),
