@@ -61,12 +61,13 @@ pub(crate) async fn find(
     timeout: Duration,
 ) -> Result<Option<AwaitedChanges>, ExitError> {
     let (started, mut cursors) = (Instant::now(), BTreeMap::new());
-    // `wait` fails at once without a master. Other commands have just had a response.
-    let mut heard_at = (!matches!(subject, Subject::Id(_))).then_some(started);
+    let (mut heard_at, mut has_master) = (started, !matches!(subject, Subject::Id(_)));
     loop {
         let response = send(master, Method::POST, AWAITED_PATH, Some(Json::of(subject))).await;
-        let is_temporary = response.as_ref().ok().is_none_or(|it| it.status.is_server_error());
-        if is_temporary && heard_at.is_some_and(|at| at.elapsed() < RETRY_TIMEOUT) {
+        // `wait` has had no response yet, so its URL may be wrong.
+        has_master |= response.is_ok();
+        let is_temporary = response.as_ref().map_or(has_master, |it| it.status.is_server_error());
+        if is_temporary && heard_at.elapsed() < RETRY_TIMEOUT.min(timeout) {
             sleep(RETRY_INTERVAL).await;
             continue;
         }
@@ -75,7 +76,7 @@ pub(crate) async fn find(
             return Ok(None);
         }
         let awaited: AwaitedChanges = response.into_result(master)?;
-        heard_at = Some(Instant::now());
+        heard_at = Instant::now();
         let Some(id) = awaited.pending.first() else {
             return match awaited.failure {
                 Some(failure) => Err(ExitError::new(exit_code::NOT_RUNNING, failure)),

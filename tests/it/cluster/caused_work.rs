@@ -46,7 +46,10 @@ fn secret_set_says_that_a_failing_first_deployment_holds_the_value_back() {
     let cluster = Cluster::start(1, 1, "process");
     let api = &cluster.http[0];
     set_secret(&cluster, "bad", "--detach", 0);
-    apply(api, "/web", &secret_user());
+    let mut user = secret_user();
+    user["healthChecks"] = json!([{"protocol": "COMMAND", "command": {"value": "test $VALUE != bad"},
+        "intervalSeconds": 2, "timeoutSeconds": 1}]);
+    apply(api, "/web", &user);
     let printed = set_secret(&cluster, "good", "--timeout 1m", 6);
     assert!(printed.contains("'platformd restart /web --force' tries the new value"), "{printed}");
     run(api, "restart /web --force", 0);

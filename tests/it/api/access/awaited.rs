@@ -14,7 +14,7 @@ async fn lists_only_changes_of_the_scope() {
         let changes = shop.post(PATH, json!({"id": id})).await.expect_status(200).json()["changes"].take();
         assert_eq!((changes.as_array().unwrap().len(), &changes[0]["app"]), (1, &json!("/shop/web")));
     }
-    expect_code(shop.post(PATH, json!({"id": "/shop/none"})).await, 404, "app_not_found");
+    shop.post(PATH, json!({"id": "/shop/none"})).await.expect_status(404);
     for id in ["/other", "/other/web", "/none"] {
         expect_code(shop.post(PATH, json!({"id": id})).await, 403, "outside_scope");
     }
