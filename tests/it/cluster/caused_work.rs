@@ -24,33 +24,33 @@ fn secret_user() -> Value {
 fn set_secret(cluster: &Cluster, value: &str, flags: &str, code: i32) -> String {
     let file = cluster.data_dir("value");
     fs::write(&file, value).unwrap();
-    run(&cluster.http[0], &format!("secret set --from-file /value={file} {flags}"), code)
+    run(&cluster.http[0], &format!("secret set --from-file /value={file}{flags}"), code)
 }
 
 #[test]
 fn secret_set_reports_the_outcome_of_its_upgrade() {
     let cluster = Cluster::start(1, 1, "process");
     let api = &cluster.http[0];
-    assert!(!set_secret(&cluster, "one", "--timeout 1m", 0).contains("Done"));
+    assert!(!set_secret(&cluster, "one", "", 0).contains("Done"));
     apply(api, "/web", &secret_user());
     run(api, "wait web", 0);
-    assert!(set_secret(&cluster, "bad", "--timeout 1m", 6).contains("/web was rolled back"));
+    assert!(set_secret(&cluster, "bad", "", 6).contains("/web was rolled back"));
     // The app has this value, so the failure before does not count.
-    set_secret(&cluster, "one", "--timeout 1m", 0);
-    assert!(set_secret(&cluster, "two", "--timeout 1m", 0).contains("/web: 1 of 1 instances ready"));
-    assert!(!set_secret(&cluster, "bad", "--detach", 0).contains("rolled back"));
+    set_secret(&cluster, "one", "", 0);
+    assert!(set_secret(&cluster, "two", "", 0).contains("/web: 1 of 1 instances ready"));
+    assert!(!set_secret(&cluster, "bad", " --detach", 0).contains("rolled back"));
 }
 
 #[test]
 fn secret_set_says_that_a_failing_first_deployment_holds_the_value_back() {
     let cluster = Cluster::start(1, 1, "process");
     let api = &cluster.http[0];
-    set_secret(&cluster, "bad", "--detach", 0);
+    set_secret(&cluster, "bad", "", 0);
     let mut user = secret_user();
     user["healthChecks"] = json!([{"protocol": "COMMAND", "command": {"value": "test $VALUE != bad"},
         "intervalSeconds": 2, "timeoutSeconds": 1}]);
     apply(api, "/web", &user);
-    let printed = set_secret(&cluster, "good", "--timeout 1m", 6);
+    let printed = set_secret(&cluster, "good", "", 6);
     assert!(printed.contains("'platformd restart /web --force' tries the new value"), "{printed}");
     run(api, "restart /web --force", 0);
 }
