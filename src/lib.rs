@@ -12,7 +12,8 @@ pub use platformd_agent as agent;
 pub use platformd_api as api;
 pub use platformd_base::{env, store, telemetry, transport};
 pub use platformd_core::{
-    api_types, domain, endpoints, mesos, planner, protocol, responses, scheduler, state, what_if,
+    api_types, domain, endpoints, mesos, planner, policy, protocol, requests, responses, scheduler, state,
+    what_if,
 };
 pub use platformd_master::{
     agent_client, controllers, dispatcher, frameworks, image_store, keyring, links, measurements, webhooks,

@@ -19,7 +19,6 @@ use super::output::screen::{Progress, Screen};
 use super::{ExitError, FollowFlags, exit_code};
 use crate::images::describe_pull;
 use crate::output::{now, print};
-use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::deployments::{AppDeployment, Upgrade};
 use platformd_core::api_types::failure::FailedTask;
 use platformd_core::api_types::progress::{
@@ -201,12 +200,9 @@ async fn follow_all(
         && let Some(failed) = followed.iter().find(|it| it.progress.has_failed_run)
     {
         let id = &failed.change.app;
-        let what = if failed.progress.lacks_run {
-            "has not run on the present data"
-        } else {
-            "was rolled back or stopped before it had succeeded"
-        };
-        let text = format!("{id} {what}; 'platformd explain {id}' says what to do");
+        let text = format!(
+            "{id} was rolled back or stopped before it had succeeded; 'platformd explain {id}' says what to do"
+        );
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;
@@ -412,12 +408,6 @@ impl Followed {
         }
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
-        }
-        if self.progress.lacks_run && !self.progress.has_failed_run {
-            return format!("{id}: pending until its database is started");
-        }
-        if self.progress.lacks_run {
-            return format!("{id}: {}", AppDataInfo::LACKS_RUN);
         }
         if self.progress.has_failed_run {
             return format!(

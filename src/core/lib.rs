@@ -10,7 +10,7 @@ pub mod domain;
 pub mod endpoints;
 pub mod mesos;
 pub mod planner;
-mod policy;
+pub mod policy;
 pub mod protocol;
 pub mod requests;
 pub mod responses;

@@ -8,7 +8,7 @@ use platformd::domain::{
     AgentConditions, AgentId, AppId, Backup, Completion, InstanceId, StoredVolume, VolumeAction,
     VolumeContent, VolumeStatus,
 };
-use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd::planner::recoveries::{RecoveryStep, ended_losses, next_step};
 use platformd::planner::volume_backups::backup_context;
 use platformd::scheduler::awaited_volume_notes;
 use platformd::service::{BackupSeries, earlier_recovery, plan_recovery, recovery_hazard};
@@ -56,7 +56,7 @@ fn drive(cluster: &mut TestCluster) -> Option<RecoveryStep> {
     loop {
         cluster.settle_with(check_order);
         let state: ClusterState = codec::decode("state", &codec::encode(&cluster.state)).unwrap();
-        let mut changes = plan_starts(&state);
+        let mut changes = Vec::from_iter(ended_losses(&state));
         match state.recoveries.running.values().next().map(|row| next_step(&state, row, cluster.now())) {
             Some(RecoveryStep::Record(change)) => changes.push(change),
             step if changes.is_empty() => return step,
@@ -81,14 +81,11 @@ fn ready_apps(cluster: &TestCluster) -> Vec<&str> {
     cluster.state.instances.values().filter(|row| row.is_ready()).map(|row| row.app.as_str()).collect()
 }
 
-/// How many tasks an app of the shop has had. A repeated migration gets a second instance, whose id the test has not counted out.
+/// How many tasks an app of the shop has had.
 fn attempt(state: &ClusterState, name: &str) -> u32 {
     let app = AppId::parse(&format!("/shop/{name}")).unwrap();
-    let tasks = state.app_instances(&app).map(|row| {
-        let is_second = name == "migrate" && !row.id.as_str().contains("instance-00000000-");
-        row.task.as_ref().map_or(0, |task| task.attempt) + u32::from(is_second)
-    });
-    tasks.max().unwrap_or(0)
+    let attempts = state.app_instances(&app).filter_map(|row| Some(row.task.as_ref()?.attempt));
+    attempts.max().unwrap_or(0).max(state.order.runs_of(&app).len().try_into().unwrap())
 }
 
 /// Neither the migration nor `web` starts again before what it depends on.

@@ -27,6 +27,7 @@ use crate::extract::Query;
 use crate::http::headers::warn;
 use crate::route::Resource;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
+use platformd_core::policy::gate::Gate;
 use platformd_core::state::ClusterState;
 
 /// Maximum number of instances whose output is streamed at the same time.
@@ -144,7 +145,7 @@ fn last_failed_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a Task
 /// Tasks that have started, oldest first. Those of instances that have done their work are always included.
 fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<TaskId> {
     // After a rollback, the output of an earlier success would hide that of the failure.
-    let has_failed = state.apps.get(app).is_some_and(|row| row.has_failed_run);
+    let has_failed = Gate::new(state, state.now).has_failed_last_run(app);
     let rows = state
         .app_instances(app)
         .filter(|row| with_ended || row.is_live() || row.has_failed || (row.is_finished && !has_failed));

@@ -1,6 +1,7 @@
 //! `POST /v1/progress`: waits for news about changes of apps, and says whether they have taken effect.
 
 mod failures;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use platformd_core::api_types::progress::{
     ProgressRequest, WAIT_MILLIS_MAX,
 };
 use platformd_core::domain::{AppId, DeploymentId, Object, Permission, SpecChange, Timestamp};
+use platformd_core::policy::gate::Gate;
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
@@ -109,6 +111,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
     let is_detailed = changes.len() <= DETAILED_MAX;
     let pulls = if is_detailed { context.availability.pulls() } else { Vec::new() };
     let mut details_left = DETAILED_MAX;
+    let gate = Gate::new(state, now);
     let evaluate_one = |change: &Change| {
         let (app, mut change) = (&change.app, change.clone());
         if let Some(row) = state.apps.get(app) {
@@ -119,7 +122,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         if failures::is_ahead_of_step(state, app) {
             change.cursor.failures = 0;
         }
-        let (facts, is_deletion) = (facts(state, &change, now), change.kind == ChangeKind::Deletion);
+        let (facts, is_deletion) = (facts(&gate, &change, now), change.kind == ChangeKind::Deletion);
         let is_counted = |row: &&InstanceRow| change.kind == ChangeKind::Scale || !state.is_outdated(row);
         let rows = state.app_instances(app).filter(|row| state.is_not_listening(row, now));
         let not_listening = rows.filter(is_counted).count();
@@ -140,21 +143,10 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         {
             (progress.outcome, progress.reason) = (Outcome::DoesNotStart, Some(reason));
         }
-        if progress.outcome == Outcome::Cancelled && state.is_held_for_good(app) {
-            progress.reason = state.describe_awaited_migration(app);
-        }
-        if progress.outcome == Outcome::Cancelled
-            && let Some(failed) = state.blocking_migration(app)
-        {
-            progress.reason = Some(format!("it does not run while {failed} has not succeeded"));
-        }
         progress.not_listening = not_listening.min(progress.instances.ready);
-        progress.has_failed_run = state.has_hidden_failed_run(app);
-        progress.lacks_run = if progress.has_failed_run {
-            state.only_lacks_run(app)
-        } else {
-            state.awaits_start_of_database(app)
-        };
+        progress.has_failed_run = gate.has_hidden_failed_run(app);
+        let is_followed = |other: &AppId| changes.iter().any(|it| it.app == *other);
+        let wait = if is_deletion { None } else { waits::judge(&gate, app, &mut progress, is_followed) };
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);
@@ -163,14 +155,7 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
                     Some(AppDeployment::of(state, row, current_actions(row).find(|it| it.app == *app)?, now))
                 });
             progress.notes = notes(context, state, app, upgrade.as_ref(), now);
-            // A migration that is followed, too, has its own progress.
-            if !state.awaited_migrations(app).any(|it| changes.iter().any(|other| other.app == *it))
-                && let Some(migration) = state.name_awaited_migration(app)
-            {
-                progress
-                    .notes
-                    .push(Note::new(NoteCode::DependencyStarting, format!("waits for {migration}")));
-            }
+            progress.notes.extend(wait.map(|text| Note::new(NoteCode::DependencyStarting, text)));
             progress.unhealthy_task =
                 failures::unhealthy_task(state, app, now).map(|task| task.id.to_string());
             // After a change of the leader, the upgrade has a problem while its deadline runs again.
@@ -197,7 +182,8 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
 /// At most so many of the apps that a rollback has restored are listed.
 const ROLLED_BACK_MAX: usize = 20;
 
-fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
+fn facts(gate: &Gate<'_>, change: &Change, now: Timestamp) -> Facts {
+    let state = gate.state();
     let (app, id) = (&change.app, DeploymentId::new(change.deployment.as_str()));
     let running = state.deployments.get(&id);
     let find_ended =
@@ -229,27 +215,16 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
             version: if is_kept { change.version.clone() } else { row.version.to_string() },
             is_deploying: running.is_some_and(|it| it.touches(app))
                 || (is_kept && state.app_deployments(app).next().is_some()),
-            // Like a stopped app, it is settled until the next command.
-            instances: if state.awaits_start_of_database(app) {
-                InstanceCounts::default()
-            } else {
-                InstanceCounts::of_app(state, app, now)
-            }
-            .into(),
+            instances: InstanceCounts::of_app(state, app, now).into(),
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
             fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),
-            has_attempts_left: current.spec.max_attempts().is_some()
-                && row.has_failed_run
-                && running.is_some()
+            has_attempts_left: current.spec.max_attempts().is_some() && gate.has_failed_last_run(app)
                 || current.spec.restart_policy().is_some()
                     && state
                         .app_instances(app)
                         .any(|it| !state.is_outdated(it) && (it.has_failed || it.retries.is_some())),
             must_end: current.is_migration(),
-            is_skipped: state.is_migration_skipped(app)
-                || state.is_held_for_good(app)
-                || state.blocking_migration(app).is_some(),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }
@@ -259,7 +234,12 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
         reason,
         rolled_back: rolled_back.map(AppId::to_string).collect(),
         last_failure: last_failure.map(|task| FailedTask::of(state, task)),
-        can_roll_back: running.is_some_and(|row| rollback_target(state, row, app).is_some()),
+        can_roll_back: running.is_some_and(|row| {
+            // While its agent compares the files, a writer may still go back.
+            rollback_target(state, row, app).is_some()
+                || (!row.is_rollback
+                    && (state.converting_version(app).is_some() || state.is_back_already(app)))
+        }),
         app: app_facts,
     }
 }

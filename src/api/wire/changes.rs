@@ -13,6 +13,7 @@ use platformd_core::api_types::definitions::{
 use platformd_core::api_types::error::HazardInfo;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec};
+use platformd_core::policy::gate::Gate;
 use platformd_core::state::{ClusterState, Release, ReleaseOutcome};
 use platformd_master::service::{Preview, StartedDeployment, release_info};
 
@@ -35,9 +36,10 @@ pub(crate) fn describe_preview(state: &ClusterState, preview: &Preview, response
 pub(crate) fn left_apps(state: &ClusterState, access: &Access, preview: &Preview) -> Vec<Warning> {
     // The rollback of a project has its own notes about the apps that it leaves.
     let cancelled = preview.locked_by.iter().filter(|_| preview.restores.is_none());
+    let gate = Gate::new(state, state.now);
     let waiting = cancelled.filter_map(|id| state.deployments.get(id)).flat_map(|row| {
         // Most apps of a rollback still run the restored version.
-        row.remaining_apps().filter(|app| !row.is_rollback || state.has_unfinished_upgrade(app))
+        row.remaining_apps().filter(|app| !row.is_rollback || gate.has_unfinished_upgrade(app))
     });
     // A running migration that the rollback takes over has a note, but no change.
     let changed = preview.apps.iter().map(|change| &change.app);
@@ -94,11 +96,12 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
         let after = after.as_ref().map(group_json);
         (before != after).then(|| PlannedChange { is_group: true, ..change(id, before, after) })
     });
+    let gate = Gate::new(state, state.now);
     let apps = preview.apps.iter().map(|it| {
         let planned =
             app_change(&it.app, state.current(&it.app).map(|current| &current.spec), it.spec.as_ref());
-        let has_failed = state.apps.get(&it.app).is_some_and(|row| row.has_failed_run)
-            || state.app_instances(&it.app).any(|row| row.has_failed);
+        let has_failed =
+            gate.has_failed_last_run(&it.app) || state.app_instances(&it.app).any(|row| row.has_failed);
         PlannedChange { replaces_instances: it.replaces_instances, has_failed, ..planned }
     });
     groups.chain(apps).collect()

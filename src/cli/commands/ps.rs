@@ -135,8 +135,7 @@ pub(super) fn outdated_footer<'a>(apps: impl IntoIterator<Item = &'a AppWithSumm
     let describe = |it: &AppWithSummary| {
         let id = &it.app.id;
         format!(
-            "{id} does not run its current definition, since its deployment was cancelled; 'platformd explain {id}' says what \
-             to do\n"
+            "{id} does not run its current definition; 'platformd explain {id}' says why, and what to do\n"
         )
     };
     cancelled.map(describe).collect()

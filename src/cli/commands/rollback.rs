@@ -13,13 +13,11 @@ use crate::client::consent::print_hazards;
 use crate::client::http::{MasterClient, error_message, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::App;
-use crate::documents::print_warnings;
 use crate::follow::accepted::started_changes;
 use crate::follow::{Change, ChangeKind, Origin, follow, follow_as};
 use crate::groups::{self, Named};
 use crate::output::{print, print_note};
 use crate::{ChangeAddress, ExitError, FollowFlags, apps, exit_code};
-use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployResponse, Preview};
 use platformd_core::api_types::projects::{AppRollbackRequest, RollbackRequest, SecretChoice};
 use platformd_core::domain::AppId;
@@ -132,23 +130,12 @@ async fn roll_back_project(
         .await
 }
 
-/// A rollback succeeds even if a migration fails that it has waited for, so that failure is only a warning.
 async fn follow_rollback(
     master: &MasterClient,
-    mut response: DeployResponse,
+    response: DeployResponse,
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let awaited = std::mem::take(&mut response.awaited);
-    follow_as(master, &started_changes(response, ChangeKind::Definition), flags, Origin::OwnRollback).await?;
-    for id in awaited.iter().filter(|_| !flags.detach) {
-        if apps::find_with_summary(master, id).await?.summary.status == AppStatus::Failed {
-            print_warnings(&[format!(
-                "the last run of {id} failed; check the data that it may have changed; 'platformd logs {id}' shows its \
-                 output"
-            )])?;
-        }
-    }
-    Ok(())
+    follow_as(master, &started_changes(response, ChangeKind::Definition), flags, Origin::OwnRollback).await
 }
 
 /// Keeps the number of instances. Without `--to`, does nothing if the latest upgrade has already been undone.

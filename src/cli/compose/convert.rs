@@ -155,8 +155,6 @@ pub struct Service {
     pub ports: Vec<PublishedPort>,
     /// `None` if the definition is invalid.
     pub spec: Option<RunSpec>,
-    /// Whether the file says anything about a check.
-    pub has_check_key: bool,
     definition: Value,
     /// The key and its place, by the path of each part of the definition.
     origins: BTreeMap<String, (String, Place)>,
@@ -379,7 +377,6 @@ impl Draft<'_> {
             place: self.service.place.clone(),
             ports,
             spec,
-            has_check_key: self.service.get("healthcheck").is_set(),
             definition: self.json,
         }
     }

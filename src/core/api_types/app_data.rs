@@ -25,8 +25,6 @@ pub struct AppDataInfo {
 }
 
 impl AppDataInfo {
-    pub const LACKS_RUN: &str = "it has not run since a service that it needs got another directory";
-
     pub fn describe_unrepeated(migration: &AppId) -> String {
         format!(
             "{migration} has failed, and does not run again; 'platformd explain {migration}' says what to do"

@@ -53,8 +53,6 @@ pub struct AppFacts {
     pub has_attempts_left: bool,
     /// Whether it is a migration. One can be running without a deployment that waits for it.
     pub must_end: bool,
-    /// Whether nothing will start its definition: it is a migration that has not begun, or waits for one that is not under way.
-    pub is_skipped: bool,
     /// How long the youngest task has been running.
     pub shortest_run: Duration,
     /// How long it must run, unless `instances` takes that into account.
@@ -114,7 +112,6 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
                 () if !is_running && !app.is_deploying && has_only_outdated_left(instances) => {
                     Outcome::Cancelled
                 }
-                () if app.is_skipped => Outcome::Cancelled,
                 () if is_stable => Outcome::Succeeded,
                 () => Outcome::Running,
             }

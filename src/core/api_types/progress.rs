@@ -113,10 +113,6 @@ pub struct ChangeProgress {
     /// The migration is back at a version that had finished, after a later run failed or was aborted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
-    /// With `has_failed_run`: no run has failed, but a service that it needs has got another directory since the last one.
-    /// Without it: the migration runs on a new volume when its stopped database is started.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_run: bool,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.
     pub failure: Option<FailedTask>,
     pub notes: Vec<Note>,

@@ -2,12 +2,14 @@
 //!
 //! Decisions depend only on the current instances, so that a new leader continues where the old one stopped.
 
+use std::time::Duration;
+
 use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
 use super::kept_volumes::take_back;
 use super::kill_selection::victims;
-use super::migrations::final_failure;
 use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
 use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Timestamp};
+use crate::policy::gate::Gate;
 use crate::scheduler::stop_obstacle;
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
@@ -20,18 +22,18 @@ pub fn advance(
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Reconciliation {
     let mut reconciliation = Reconciliation::default();
-    let mut at = deployment.steps_done;
+    let (gate, mut at) = (Gate::new(state, now), deployment.steps_done);
     while let Some(step) = usize::try_from(at).ok().and_then(|at| deployment.plan.steps.get(at)) {
         let Reconciliation { intents, next_check_at } = &mut reconciliation;
         let mut planner = StepPlanner {
             state,
+            gate: &gate,
             deployment,
             now,
             new_id,
             intents,
             next_check_at,
             is_pulling: None,
-            replaced_migrations: None,
         };
         // The actions of a step run in parallel, so do not stop at the first unfinished one.
         let unfinished = step.actions.iter().filter(|action| !planner.advance(action)).count();
@@ -52,8 +54,9 @@ pub fn advance(
 }
 
 /// Collects the intents of one step.
-pub(super) struct StepPlanner<'a> {
-    pub(super) state: &'a ClusterState,
+pub(super) struct StepPlanner<'a, 's> {
+    pub(super) state: &'s ClusterState,
+    pub(super) gate: &'a Gate<'s>,
     pub(super) deployment: &'a DeploymentRow,
     pub(super) now: Timestamp,
     new_id: &'a mut dyn FnMut(&AppId) -> InstanceId,
@@ -61,8 +64,11 @@ pub(super) struct StepPlanner<'a> {
     next_check_at: &'a mut Option<Timestamp>,
     /// Computed when it is first needed.
     is_pulling: Option<bool>,
-    /// Those with an earlier run that has yet to stop. Computed when it is first needed.
-    pub(super) replaced_migrations: Option<Vec<&'a AppId>>,
+}
+
+/// Each extension is a log entry, and a run may take hours.
+fn extension_interval(current: &AppVersion) -> Duration {
+    (current.spec.upgrade.options.deadline() / 10).max(Duration::from_millis(500))
 }
 
 fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {
@@ -70,13 +76,14 @@ fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {
     step.is_some_and(|step| step.upgraded_apps().next().is_some())
 }
 
-impl StepPlanner<'_> {
+impl StepPlanner<'_, '_> {
     /// Returns whether the action is finished.
     pub(super) fn advance(&mut self, action: &Action) -> bool {
         match (action.kind, self.state.current(&action.app)) {
             (ActionKind::Start, _) => true,
             // The app is removed when this step begins.
             (ActionKind::Stop, Some(_)) => false,
+            _ if self.awaits_gate(&action.app) => false,
             (ActionKind::Stop, None) => self.stop(&action.app),
             // The app was removed by a later deployment.
             (_, None) => true,
@@ -87,19 +94,35 @@ impl StepPlanner<'_> {
             {
                 false
             }
-            (_, Some(app_version)) if self.has_awaited_migration_failed(app_version) => true,
+            // `migrations` creates and stops its instances, with or without a deployment.
+            (_, Some(app_version)) if app_version.is_migration() => self.has_migrated(app_version),
             (_, Some(app_version)) if self.awaits_starting_dependency(app_version) => false,
             (ActionKind::Scale, Some(app_version)) => self.scale(action, app_version),
             (ActionKind::Restart, Some(app_version)) => self.upgrade(&action.app, app_version),
         }
     }
 
-    /// A rollback waits for a running migration that it does not change. Nothing would end the rollback after its failure.
-    fn has_awaited_migration_failed(&self, app_version: &AppVersion) -> bool {
-        self.deployment.is_rollback
-            && app_version.is_migration()
-            && self.deployment.changes.iter().all(|change| change.app != app_version.app)
-            && final_failure(self.state, &app_version.app).is_some()
+    /// The time during which a migration runs does not count towards the deadline of the upgrades that wait for it.
+    fn awaits_gate(&mut self, app: &AppId) -> bool {
+        if self.gate.may_change(app).is_open() {
+            return false;
+        }
+        if let Some((rollout, current)) = self.state.begun_rollout(app).zip(self.state.current(app))
+            && self.gate.awaits_long_work(app)
+            && self.is_due(rollout.progress_at.plus(extension_interval(current)))
+        {
+            self.intents.push(Intent::ExtendDeadline(app.clone()));
+        }
+        true
+    }
+
+    fn has_migrated(&self, app_version: &AppVersion) -> bool {
+        let app_instances = AppInstances::of(self.state, &app_version.app);
+        let is_done = app_version.spec.instances == 0 || self.gate.has_finished(&app_version.app);
+        let is_left = |row: &&InstanceRow| {
+            app_version.spec.instances == 0 || row.is_live() || self.state.is_outdated(row)
+        };
+        is_done && app_instances.stopping.is_empty() && !app_instances.counted.iter().any(is_left)
     }
 
     pub(super) fn awaits_starting_dependency(&mut self, dependent: &AppVersion) -> bool {
@@ -137,7 +160,7 @@ impl StepPlanner<'_> {
     }
 
     pub(super) fn create(&mut self, app: &AppId, count: u32) {
-        self.intents.extend(create(self.state, app, count, self.new_id));
+        self.intents.extend(create(self.gate, app, count, self.new_id));
     }
 
     /// Creates instances of an earlier version.
@@ -172,8 +195,8 @@ impl StepPlanner<'_> {
             self.decommission(app, leftovers, None, "belongs to a removed app with the same id");
             return false;
         }
-        if let Some(agents) = every_agent::desired_agents(state, app) {
-            let intents = every_agent::balance(state, app, &agents, &app_instances, self.new_id);
+        if let Some(agents) = every_agent::desired_agents(self.gate, app) {
+            let intents = every_agent::balance(self.gate, app, &agents, &app_instances, self.new_id);
             let is_done = intents.is_empty() && self.are_new_serving(&app_instances);
             self.intents.extend(intents);
             return is_done;
@@ -247,23 +270,15 @@ pub(super) fn count(rows: &[&InstanceRow]) -> u32 {
     rows.len().try_into().unwrap_or(u32::MAX)
 }
 
-/// Creates `count` instances of an app's current version, unless that lacks a migration, in batches of at most [`INSTANCES_PER_CREATE_MAX`].
+/// Creates `count` instances of the version that may start, in batches of at most [`INSTANCES_PER_CREATE_MAX`].
 pub(super) fn create(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     app: &AppId,
     count: u32,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let version = if state.waits_without_deployment(app) {
-        state.startable_version(app)
-    } else {
-        state.apps.get(app).map(|row| row.version)
-    };
-    let Some(version) = version else { return Vec::new() };
-    // Also after a cancelled deployment.
-    if state.is_stopping_earlier_run(app) || state.is_migration_withheld(app) {
-        return Vec::new();
-    }
+    let state = gate.state();
+    let Some(version) = gate.startable_version(app) else { return Vec::new() };
     if let Some(intents) = take_back(state, app) {
         return intents;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::images;
+use super::{images, needs};
 use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion, Timestamp};
 use crate::state::{AppChange, ClusterState};
 
@@ -60,7 +60,15 @@ pub fn change_app(
         };
         let app_version = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
         let expected = state.apps.get(app).map(|row| row.version);
-        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(app_version)), same_as, images })
+        let order = needs::inherited(state, &app_version, version, source);
+        Some(AppChange {
+            app: app.clone(),
+            expected,
+            content: Some(Box::new(app_version)),
+            same_as,
+            images,
+            order,
+        })
     };
     let Some(current) = state.current(app) else { return change(spec, version, version, None) };
     let (scaled_at, configured_at) = (current.last_scaling, current.last_config_change);
@@ -103,6 +111,7 @@ pub fn renew_app(state: &ClusterState, app: &AppId, version: SpecVersion) -> Opt
         content: Some(content),
         same_as: None,
         images: None,
+        order: state.order.of_version(app, expected).cloned().map(Box::new),
     })
 }
 

@@ -10,6 +10,7 @@ use super::{SpecSource, change_app, images, next_version, plan_deployment};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FileKey, KeyChangeAction, RunSpec, SpecChange, Timestamp, Violation,
 };
+use crate::policy::gate::Gate;
 use crate::state::{ClusterState, GroupChanges, KvEntry, StartDeployment};
 
 /// Longest value of a variable. Linux limits a variable to 128 KiB.
@@ -139,7 +140,7 @@ pub fn take_current_values(state: &ClusterState, spec: &mut RunSpec) {
 
 /// Changed keys wait for the app's deployment and for its migrations, since they start its current definition.
 pub fn can_update_keys(state: &ClusterState, app: &AppId) -> bool {
-    state.app_deployments(app).next().is_none() && !state.awaits_migration(app)
+    state.app_deployments(app).next().is_none() && !Gate::new(state, state.now).lacks_run(app)
 }
 
 /// The deployment that gives an app the values of its changed keys and secrets. `None` if there is nothing to change.

@@ -12,7 +12,7 @@ use crate::domain::group::enclosing_groups;
 use crate::domain::{Action, ActionKind, AppId, AppVersion, ROOT_GROUP};
 use crate::state::InstanceRow;
 
-impl StepPlanner<'_> {
+impl StepPlanner<'_, '_> {
     /// Call it while the current step is not finished.
     pub(super) fn start_early(&mut self) {
         let (state, deployment) = (self.state, self.deployment);
@@ -27,7 +27,7 @@ impl StepPlanner<'_> {
         // An app that is being removed may have what a later one needs.
         let open = steps().take_while(|step| step.actions.iter().all(|it| it.kind != ActionKind::Stop));
         for action in open.skip(1).flat_map(|step| &step.actions) {
-            let Some(current) = state.current(&action.app) else { continue };
+            let Some(current) = state.current(&action.app).filter(|it| !it.is_migration()) else { continue };
             let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
                 state.app_instances(&action.app).partition(|row| state.is_outdated(row));
             let (spec, live) = (&current.spec, new.iter().filter(|row| !row.is_detached()).count());
@@ -35,12 +35,12 @@ impl StepPlanner<'_> {
                 || old.iter().any(|row| row.is_live() || row.is_pending())
                 || !self.are_dependencies_met(current, &remaining)
                 || self.awaits_starting_dependency(current)
+                || !self.gate.verdict(&action.app).is_open()
             {
                 continue;
             }
             match action.kind {
                 ActionKind::Scale => drop(self.advance(action)),
-                // A migration of an upgrade waits for its step, which the deadline of its database limits.
                 ActionKind::Restart if spec.can_have_restart_policy() && !state.brake_holds(&action.app) => {
                     self.create(&action.app, spec.instances.saturating_sub(count(&new)));
                 }
@@ -74,6 +74,9 @@ impl StepPlanner<'_> {
 
     fn is_met(&mut self, dependency: &AppVersion, timeout: Option<Duration>) -> bool {
         let (state, app, target) = (self.state, &dependency.app, dependency.spec.instances);
+        if dependency.is_migration() && self.gate.has_finished(app) {
+            return true;
+        }
         let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
             state.app_instances(app).filter(|row| !row.expunged).partition(|row| state.is_outdated(row));
         if count(&new) < target || old.iter().any(|row| row.is_live()) {

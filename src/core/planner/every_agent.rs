@@ -6,6 +6,7 @@ use super::Intent;
 use super::advance::create;
 use super::app_instances::{AppInstances, is_unreachable};
 use crate::domain::{AgentId, AppId, InstanceId, RunSpec};
+use crate::policy::gate::Gate;
 use crate::scheduler::every_agent_targets;
 use crate::state::{ClusterState, InstanceRow};
 
@@ -17,24 +18,25 @@ pub fn fit_to_agents(state: &ClusterState, spec: &mut RunSpec) {
 }
 
 /// The agents on which an app has to run; `None` if it does not run on every agent.
-pub(super) fn desired_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
+pub(super) fn desired_agents<'a>(gate: &Gate<'a>, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
+    let state = gate.state();
     let app_version = state.current(app).filter(|app_version| app_version.spec.is_on_every_agent())?;
     // Instances are placed by the constraints of their own version.
-    let is_waiting = state.waits_without_deployment(app);
-    let earlier =
-        is_waiting.then(|| state.versions.get(&(app.clone(), state.startable_version(app)?))).flatten();
+    let startable = gate.startable_version(app).filter(|_| state.app_deployments(app).next().is_none());
+    let earlier = startable.and_then(|version| state.stored_version(app, version));
     Some(every_agent_targets(state, earlier.map_or(&app_version.spec, |it| &it.spec)))
 }
 
 /// Creates instances for agents in `wanted` that have none, and removes surplus instances. At most one runs on each
 /// agent. Instances on unreachable agents stay until the timeouts of `unreachableStrategy` expire.
 pub(super) fn balance(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     app: &AppId,
     wanted: &BTreeSet<&AgentId>,
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
+    let state = gate.state();
     let (mut covered, mut pending, mut surplus) = (BTreeSet::new(), Vec::new(), Vec::new());
     for row in &app_instances.counted {
         match agent_of(row) {
@@ -59,7 +61,7 @@ pub(super) fn balance(
     let missing = u32::try_from(missing - pending.len()).unwrap_or(u32::MAX);
     let stop = Intent::decommission(state, app, surplus, Some(0), "the app no longer runs on this agent");
     let keep = (!returning.is_empty()).then_some(Intent::ReturnToService(returning));
-    stop.into_iter().chain(keep).chain(create(state, app, missing, new_id)).collect()
+    stop.into_iter().chain(keep).chain(create(gate, app, missing, new_id)).collect()
 }
 
 fn agent_of<'a>(row: &&'a InstanceRow) -> Option<&'a AgentId> {

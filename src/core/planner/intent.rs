@@ -9,6 +9,10 @@ pub enum Intent {
     Create { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
     /// Set the instance count of an app that runs on every agent to the number of matching agents.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },
+    /// Give pending instances with volumes the version of their next task. `expected` is the app's current one.
+    SetVersion { app: AppId, expected: SpecVersion, version: SpecVersion, instances: Vec<InstanceId> },
+    /// Restart the progress deadline of an upgrade that waits for a run.
+    ExtendDeadline(AppId),
     /// Stop and remove instances.
     Decommission {
         app: AppId,
@@ -72,6 +76,10 @@ impl From<Intent> for Command {
             Intent::Decommission { app, version, ids, keep_serving, reason } => {
                 Self::Decommission { app, version, instances: ids, keep_serving, reason: reason.to_owned() }
             }
+            Intent::SetVersion { app, expected, version, instances } => {
+                Self::SetVersion { app, expected, version, instances }
+            }
+            Intent::ExtendDeadline(app) => Self::ExtendDeadline { app },
             Intent::ReturnToService(instances) => Self::ReturnToService { instances },
             Intent::StopTasks { tasks, reason } => Self::StopTasks { tasks, reason: reason.to_owned() },
             Intent::AdvanceRollout(change) => Self::AdvanceRollout(change),

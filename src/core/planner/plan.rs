@@ -7,7 +7,8 @@ use crate::domain::group::enclosing_groups;
 use crate::domain::{
     Action, ActionKind, AppId, AppVersion, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step,
 };
-use crate::state::{ClusterState, GroupChanges};
+use crate::policy::gate::Gate;
+use crate::state::{ClusterState, GroupChanges, InstanceRow};
 
 /// The new definition of an app and whether to replace its instances even if it did not change, or `None` to remove the
 /// app.
@@ -25,6 +26,7 @@ pub fn plan_deployment(
     groups: &GroupChanges,
 ) -> Result<Plan, CyclicDependencies> {
     let target = Target::of(state, target, groups);
+    let gate = Gate::new(state, state.now);
     let mut removed = Vec::new();
     let mut starts = Vec::new();
     let mut changes: BTreeMap<&AppId, ActionKind> = BTreeMap::new();
@@ -38,7 +40,7 @@ pub fn plan_deployment(
                 changes.insert(app, ActionKind::Scale);
             }
             (Some(old), Some((new, restart))) => {
-                let restart = *restart || should_finish_replacement(state, app, old, new);
+                let restart = *restart || should_finish_replacement(&gate, app, old, new);
                 changes.extend(kind_of(old, new, restart).map(|kind| (*app, kind)));
             }
         }
@@ -48,7 +50,7 @@ pub fn plan_deployment(
     let is_in_project = |app: &&AppId| new_spec(app).is_some_and(|spec| spec.name_in_project(app).is_some());
     let is_stop = starts.is_empty()
         && changes.keys().all(|app| new_spec(app).is_some_and(|spec| spec.instances == 0))
-        && (changes.keys().all(is_in_project) || changes.keys().any(|app| state.has_live_run(app)));
+        && (changes.keys().all(is_in_project) || changes.keys().any(|app| has_live_run(state, app)));
     let mut layers = layers(&target.dependencies())?;
     let mut steps = removal_steps(state, &removed);
     steps.push(starts);
@@ -113,8 +115,13 @@ fn action(app: &AppId, kind: ActionKind) -> Action {
 
 /// Whether this deployment must also finish the upgrade that a cancelled deployment has left. It does so even
 /// if it only scales the app. With an unchanged definition, it does so only if the app has no other deployment.
-fn should_finish_replacement(state: &ClusterState, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
-    state.has_unfinished_upgrade(app) && (new != old || state.app_deployments(app).next().is_none())
+fn should_finish_replacement(gate: &Gate<'_>, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
+    gate.has_unfinished_upgrade(app) && (new != old || gate.state().app_deployments(app).next().is_none())
+}
+
+fn has_live_run(state: &ClusterState, app: &AppId) -> bool {
+    state.current(app).is_some_and(AppVersion::is_migration)
+        && state.app_instances(app).any(InstanceRow::is_live)
 }
 
 fn kind_of(old: &RunSpec, new: &RunSpec, restart: bool) -> Option<ActionKind> {

@@ -7,12 +7,13 @@ use super::Intent;
 use super::advance::create;
 use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::drain_deadline::overdue_tasks;
-use super::every_agent;
 use super::kill_selection::victims;
 use super::relocate::relocate;
 use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
+use super::{every_agent, migrations};
 use crate::domain::{AppId, AppVersion, InstanceId, Timestamp};
+use crate::policy::gate::Gate;
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub fn reconcile(
             rows.entry(&first.app).or_default().extend(app_rows);
         }
     }
-    reconcile_rows(state, rows, &mut BTreeMap::new(), now, new_id)
+    reconcile_rows(&Gate::new(state, now), rows, &mut BTreeMap::new(), now, new_id)
 }
 
 /// Does the same as [`reconcile`], but checks only apps that changed since its last pass, and those with a timeout that
@@ -51,9 +52,11 @@ pub struct Reconciler {
     timeouts: BTreeMap<AppId, Timestamp>,
     /// Apps to check when agents change.
     on_every_agent: BTreeSet<AppId>,
-    /// Apps to check in each pass, because they wait for something else: the agent of a volume, the stop of a migration, or
-    /// the consent to leave data behind.
+    /// Apps to check in each pass, because they wait for something else: the agent of a volume, the gate, or the consent
+    /// to leave data behind.
     waiting: Vec<AppId>,
+    /// Apps to check when any data changes.
+    migrations: BTreeSet<AppId>,
 }
 
 impl Reconciler {
@@ -64,7 +67,8 @@ impl Reconciler {
         now: Timestamp,
         new_id: &mut dyn FnMut(&AppId) -> InstanceId,
     ) -> Reconciliation {
-        let affects_all_apps = |state: &ClusterState| (state.has_proxies(), state.brake().is_some());
+        let affects_all_apps =
+            |state: &ClusterState| (state.has_proxies(), state.brake().is_some(), state.level());
         if affects_all_apps(&self.checked) != affects_all_apps(state) {
             *self = Self::default();
         }
@@ -75,6 +79,14 @@ impl Reconciler {
             } else {
                 self.on_every_agent.remove(app);
             }
+            if state.current(app).is_some_and(AppVersion::is_migration) {
+                self.migrations.insert(app.clone());
+            } else {
+                self.migrations.remove(app);
+            }
+        }
+        if state.order.changed_at != self.checked.order.changed_at {
+            apps.extend(self.migrations.iter().cloned());
         }
         if !self.on_every_agent.is_empty() && every_agent::agents_changed(&self.checked, state) {
             apps.extend(self.on_every_agent.iter().cloned());
@@ -84,12 +96,12 @@ impl Reconciler {
             self.timeouts.remove(app);
         }
         apps.extend(self.waiting.drain(..));
-        let is_waiting = |app: &&AppId| {
-            awaits_volume(state, app) || awaits_stop_of_migration(state, app) || awaits_consent(state, app)
-        };
+        let gate = Gate::new(state, now);
+        let is_waiting =
+            |app: &&AppId| awaits_volume(state, app) || awaits_gate(&gate, app) || awaits_consent(state, app);
         self.waiting.extend(apps.iter().filter(is_waiting).cloned());
         let rows = apps.iter().map(|app| (app, state.app_instances(app).collect())).collect();
-        let reconciliation = reconcile_rows(state, rows, &mut self.timeouts, now, new_id);
+        let reconciliation = reconcile_rows(&gate, rows, &mut self.timeouts, now, new_id);
         self.checked = state.clone();
         reconciliation
     }
@@ -105,26 +117,29 @@ fn awaits_consent(state: &ClusterState, app: &AppId) -> bool {
     state.drains.iter().any(|(agent, _)| state.drain_keeps(app, agent))
 }
 
-/// The steps of a stop end a migration before its database. That order must hold after they were cancelled, too.
-fn awaits_stop_of_migration(state: &ClusterState, app: &AppId) -> bool {
-    let is_stopping = |app: &AppId| {
-        state.current(app).is_some_and(|it| it.spec.instances == 0)
-            && state.app_instances(app).any(|row| row.is_live() && !is_unreachable(row))
-    };
-    is_stopping(app)
-        && state.is_running_service_with_data(app)
-        && app.project().is_some()
-        && state.apps_in_group(app.parent()).any(|it| is_stopping(it) && state.is_migration_of(it, app))
+fn awaits_gate(gate: &Gate<'_>, app: &AppId) -> bool {
+    let state = gate.state();
+    !gate.may_change(app).is_open()
+        || (state.current(app).is_some_and(AppVersion::is_migration)
+            && (gate.lacks_run(app) || state.has_outdated_instances(app)))
+}
+
+fn next_versions(gate: &Gate<'_>, app: &AppId, app_instances: &AppInstances<'_>) -> Option<Intent> {
+    let (expected, rows) = (gate.state().apps.get(app)?.version, &app_instances.counted);
+    let version = rows.iter().find_map(|row| gate.next_version_of(row))?;
+    let instances = rows.iter().filter(|row| row.is_pending()).map(|row| row.id.clone()).collect();
+    Some(Intent::SetVersion { app: app.clone(), expected, version, instances })
 }
 
 /// Checks the apps in `rows`, which has all of their instances, and adds their next timeouts to `timeouts`.
 fn reconcile_rows(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     rows: BTreeMap<&AppId, Vec<&InstanceRow>>,
     timeouts: &mut BTreeMap<AppId, Timestamp>,
     now: Timestamp,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Reconciliation {
+    let state = gate.state();
     let locked: BTreeSet<&AppId> = locked_apps(state);
     let mut unreachable = UnreachableInstances::default();
     let mut unhealthy = UnhealthyInstances::default();
@@ -133,7 +148,7 @@ fn reconcile_rows(
         let Some(mut target) = state.target_count(app) else { continue };
         let app_instances = AppInstances::group(rows.into_iter());
         let is_held = state.brake_holds(app);
-        let agents = every_agent::desired_agents(state, app).filter(|_| !is_held);
+        let agents = every_agent::desired_agents(gate, app).filter(|_| !is_held);
         if let Some(agents) = &agents {
             let instances = u32::try_from(agents.len()).unwrap_or(u32::MAX);
             let version = state.apps.get(app).map(|row| row.version).filter(|_| instances != target);
@@ -149,15 +164,19 @@ fn reconcile_rows(
         let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
         timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
         let is_locked = locked.contains(app) && !is_short_after_its_steps(state, app, &app_instances);
-        intents.extend(match agents {
-            _ if is_locked || awaits_stop_of_migration(state, app) => Vec::new(),
+        let migration = state.current(app).filter(|it| it.is_migration() && !is_held);
+        let must_stay = || app_instances.counted.len() > target as usize && !gate.may_stop(app).is_open();
+        intents.extend(next_versions(gate, app, &app_instances));
+        intents.extend(match (migration, agents) {
+            (Some(migration), _) => migrations::reconcile(gate, migration, &app_instances, new_id),
+            _ if is_locked || must_stay() => Vec::new(),
             _ if is_held => drop_unready_surplus(state, app, &app_instances),
-            Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
-            None => reconcile_app(state, app, &app_instances, new_id),
+            (_, Some(agents)) => every_agent::balance(gate, app, &agents, &app_instances, new_id),
+            (_, None) => reconcile_app(gate, app, &app_instances, new_id),
         });
     }
     let (overdue, next_deadline) = overdue_tasks(state, now);
-    let next_check_at = timeouts.values().copied().chain(next_deadline).min();
+    let next_check_at = timeouts.values().copied().chain(next_deadline).chain(gate.next_check_at()).min();
     let mut all = unreachable.into_intents();
     if !unhealthy.to_replace.is_empty() {
         all.push(Intent::ReplaceUnhealthy(unhealthy.to_replace));
@@ -186,15 +205,15 @@ fn is_short_after_its_steps(state: &ClusterState, app: &AppId, app_instances: &A
 }
 
 fn reconcile_app(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     app: &AppId,
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let app_version = state.current(app);
+    let app_version = gate.state().current(app);
     let relocations =
-        app_version.and_then(|app_version| relocate(state, app, app_version, app_instances, new_id));
-    relocations.unwrap_or_else(|| scale(state, app, app_instances, new_id))
+        app_version.and_then(|app_version| relocate(gate, app, app_version, app_instances, new_id));
+    relocations.unwrap_or_else(|| scale(gate, app, app_instances, new_id))
 }
 
 /// While the brake holds an app, removes only replacements that are not ready and whose original has returned.
@@ -211,11 +230,12 @@ fn drop_unready_surplus(state: &ClusterState, app: &AppId, app_instances: &AppIn
 
 /// Creates missing instances or removes surplus ones.
 fn scale(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     app: &AppId,
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
+    let state = gate.state();
     let decommission = |ids: Vec<InstanceId>, keep_serving, reason| {
         Intent::decommission(state, app, ids, keep_serving, reason).into_iter().collect()
     };
@@ -226,26 +246,22 @@ fn scale(
     let target = app_version.spec.instances;
     let counted = u32::try_from(app_instances.counted.len()).unwrap_or(u32::MAX);
     if counted < target {
-        if state.startable_version(app).is_none() {
+        if gate.startable_version(app).is_none() {
             return Vec::new();
         }
         let returning = returning_instances(state, app_instances, target - counted);
         if !returning.is_empty() {
             return vec![Intent::ReturnToService(returning)];
         }
-        return create(state, app, target - counted, new_id);
+        return create(gate, app, target - counted, new_id);
     }
-    let mut candidates = app_instances.counted.clone();
-    // A finished run of a migration stays while another one runs. Then the one of the current definition stays.
-    if app_version.is_migration() && candidates.iter().any(|row| row.is_live()) {
-        candidates.retain(|row| !row.is_finished);
-    }
+    let candidates = &app_instances.counted;
     let is_other_run = |row: &&InstanceRow| (row.is_finished || row.has_failed) && state.is_outdated(row);
     let superseded =
         candidates.iter().copied().filter(|row| is_other_run(row) && state.has_app_finished(app));
     let superseded: Vec<InstanceId> = superseded.map(|row| row.id.clone()).collect();
     let surplus = candidates.len().saturating_sub(usize::try_from(target).unwrap_or(usize::MAX));
-    let ids = victims(state, &candidates, surplus, &superseded, &app_version.spec);
+    let ids = victims(state, candidates, surplus, &superseded, &app_version.spec);
     decommission(ids, Some(target), "more instances than desired")
 }
 

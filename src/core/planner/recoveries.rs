@@ -1,8 +1,8 @@
-//! Decides the next step of a recovery, and when the apps of a restored volume start again.
+//! Decides the next step of a recovery.
 
 use std::time::Duration;
 
-use crate::domain::{AppId, InstanceId, Timestamp};
+use crate::domain::{InstanceId, Timestamp};
 use crate::scheduler::check_move_target;
 use crate::state::{ClusterState, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase};
 
@@ -94,11 +94,8 @@ fn check_directories(state: &ClusterState, row: &Recovery, found: &[String]) -> 
     ))
 }
 
-/// Releases the held apps whose turn has come, and forgets losses that concern no app any more.
-pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
-    let held = state.recoveries.held_apps.iter().map(|(app, _)| app);
-    let can_start = |app: &&AppId| state.awaited_app(app).is_none() && !state.runs_on_replaced_data(app);
-    let released: Vec<AppId> = held.filter(can_start).cloned().collect();
+/// Forgets the losses that concern no app any more.
+pub fn ended_losses(state: &ClusterState) -> Option<RecoveryChange> {
     let ended = state.recoveries.lost.values().filter(|row| {
         let has_returned =
             state.instances.get(&row.volume).is_some_and(|it| it.is_counted() && it.has_volumes);
@@ -107,8 +104,7 @@ pub fn plan_starts(state: &ClusterState) -> Vec<RecoveryChange> {
             || (state.apps_of_volume(&row.owner).is_empty() && !state.project_volumes.contains(&row.owner))
     });
     let ended: Vec<InstanceId> = ended.map(|row| row.volume.clone()).collect();
-    let release = (!released.is_empty()).then_some(RecoveryChange::Release(released));
-    release.into_iter().chain((!ended.is_empty()).then_some(RecoveryChange::ForgetLoss(ended))).collect()
+    (!ended.is_empty()).then_some(RecoveryChange::ForgetLoss(ended))
 }
 
 impl ClusterState {

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::needs::{as_succeeded, unproven_migration};
 use super::{Edit, SpecSource, images, replaces_instances, resolve_keys, resolve_secrets};
 use crate::domain::group::is_in_group;
 use crate::domain::release::{RollbackRequest, SecretChoice};
 use crate::domain::{ActionKind, AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
+use crate::policy::gate::Gate;
 use crate::state::{
-    AppRow, ClusterState, MigrationResult, Release, ReleaseOutcome, StartDeployment, replacing_directories,
+    AppRow, ClusterState, Release, ReleaseOutcome, StartDeployment, Ticket, replacing_directories,
 };
 
 /// A larger group has no releases, since each names all of its apps.
@@ -37,9 +39,10 @@ pub fn new_releases(
     let apps = members.iter().map(|row| (row.id.clone(), row.version)).collect();
     let mut release =
         Release { deployment: Some(start.id.clone()), at: start.version.0, apps, ..about.clone() };
+    let gate = Gate::new(state, state.now);
     for change in start.changes.iter().filter(|change| is_member(&change.app)) {
         release.apps.insert(change.app.clone(), start.version);
-        if replaces_instances(state, change) || state.has_unfinished_upgrade(&change.app) {
+        if replaces_instances(state, change) || gate.has_unfinished_upgrade(&change.app) {
             release.changed.insert(change.app.clone());
         }
         if change.expected.is_none() {
@@ -94,30 +97,12 @@ pub fn obstacle(state: &ClusterState, release: &Release) -> Option<String> {
 }
 
 /// A release of stopped apps succeeds without running the migrations that it changes.
-fn unfinished_migration<'a>(state: &ClusterState, release: &'a Release) -> Option<&'a AppId> {
-    release.changed.iter().find(|app| {
-        release.apps.get(*app).is_some_and(|version| {
-            state.would_skip_run(app, *version) && !does_without(state, release, app, *version)
-        })
-    })
-}
-
-/// Whether a release has turned off this version of a migration. A later start of it that has failed suggests otherwise,
-/// unless the release has started services without it.
-fn does_without(state: &ClusterState, release: &Release, migration: &AppId, version: SpecVersion) -> bool {
-    let stored = |app: &AppId| state.versions.get(&(app.clone(), *release.apps.get(app)?));
-    let is_awaited = release
-        .apps
-        .iter()
-        .any(|(app, version)| state.lacked_migrations(app, *version).contains_key(migration));
-    let has_started_dependents = || {
-        let mut changed = release.changed.iter().filter_map(stored);
-        changed.any(|it| !it.is_migration() && it.spec.instances > 0 && !it.spec.dependencies.is_empty())
-    };
-    !is_awaited
-        && stored(migration).is_some_and(|it| it.spec.instances == 0)
-        && (state.migration_result(migration, version) == Some(MigrationResult::TurnedOff)
-            || has_started_dependents())
+fn unfinished_migration<'a>(state: &'a ClusterState, release: &'a Release) -> Option<&'a AppId> {
+    let changed = release.apps.iter().filter(|(app, _)| release.changed.contains(*app));
+    changed
+        .filter(|(app, version)| unproven_migration(state, app, **version) == Some(app))
+        .map(|(app, _)| app)
+        .next()
 }
 
 /// Whether a later rollback went back to before `release`.
@@ -204,7 +189,6 @@ pub fn plan_rollback<'a>(
     for app in added.into_iter().filter(|app| !target.apps.contains_key(*app)) {
         rollback.remove(state, app);
     }
-    rollback.note_turned_off_migrations(state);
     Ok(rollback)
 }
 
@@ -244,13 +228,16 @@ impl Rollback<'_> {
         let would_repeat = !old.spec.is_migration() && state.has_app_finished(app);
         if is_named || !(is_writer || would_repeat) {
             if spec.is_migration()
-                && !state.would_skip_migration(app, version)
-                && running.is_none_or(|(_, it)| spec.diff(&it.spec) == SpecChange::Replace)
+                && unproven_migration(state, app, version).is_none()
+                && state.current(app).is_none_or(|it| spec.diff(&it.spec) == SpecChange::Replace)
             {
-                let effect = if state.apps.get(app).is_some_and(|row| row.has_unmigrated_data) {
-                    "and runs, since it has not succeeded on the present data"
-                } else {
+                let ticket = state.order.of_version(app, version).and_then(|order| order.ticket);
+                let is_met =
+                    |it: Ticket| Gate::new(state, state.now).is_met(app, as_succeeded(state, app, it));
+                let effect = if spec.instances == 0 || ticket.is_none_or(is_met) {
                     "but does not run; the data stays as it is"
+                } else {
+                    "which has yet to run on the present data"
                 };
                 self.notes.push((app.clone(), format!("{app} gets its old definition, {effect}")));
             }
@@ -291,8 +278,7 @@ impl Rollback<'_> {
             current.spec == spec
                 && images::runs_same(state, app, source.last_config_change, current.last_config_change)
         });
-        let is_turned_off = spec.instances == 0 && state.is_restorable_only_stopped(app, version);
-        if state.would_skip_migration(app, version) && !is_turned_off {
+        if unproven_migration(state, app, version).is_some() {
             let release = self.target.number;
             let what = if source.is_migration() { "has" } else { "needs a migration that has" };
             let note = format!(
@@ -307,26 +293,6 @@ impl Rollback<'_> {
         let is_unfinished = self.target.apps.get(app) == Some(&version) && state.has_outdated_instances(app);
         if !is_same || is_unfinished || state.app_deployments(app).next().is_some() {
             self.edits.push((app.clone(), Edit::Restore { spec: Box::new(spec), version }));
-        }
-    }
-
-    /// Repeats the warning that a service got when the release started it without its migration.
-    fn note_turned_off_migrations(&mut self, state: &ClusterState) {
-        let release = self.target;
-        for (app, edit) in &self.edits {
-            let Edit::Restore { spec, .. } = edit else { continue };
-            let is_upgraded = state.current(app).is_none_or(|it| spec.diff(&it.spec) == SpecChange::Replace);
-            if spec.instances == 0 || spec.is_migration() || !is_upgraded {
-                continue;
-            }
-            for AppVersion { app: id, .. } in state.migrations_before(app, spec) {
-                if release.apps.get(id).is_some_and(|version| state.would_skip_run(id, *version)) {
-                    let number = release.number;
-                    let note =
-                        format!("{app} starts without its migration {id}, as it did in release {number}");
-                    self.notes.push((app.clone(), note));
-                }
-            }
         }
     }
 
@@ -347,24 +313,14 @@ impl Rollback<'_> {
     }
 }
 
-/// Gives an app whose upgrade has not begun the version that its instances have. `None` if none of them is outdated.
-/// A migration that has failed in that version, or whose run of it was stopped, gets its last good one.
-pub fn undo_waiting_upgrade(state: &ClusterState, app: &AppId) -> Option<Edit> {
-    let outdated = state.app_instances(app).filter(|row| row.is_counted() && state.is_outdated(row));
-    let version = match outdated.map(|row| row.version).max() {
-        Some(version) if !state.would_skip_run(app, version) => version,
-        None if !state.is_stopping_earlier_run(app) && !state.has_failed_earlier_run(app) => return None,
-        _ => state.apps.get(app)?.last_good?,
-    };
-    let spec = restored_spec(state, (version, state.versions.get(&(app.clone(), version))?), None);
-    Some(Edit::Restore { spec: Box::new(spec), version })
-}
-
 /// The current version, or the earlier one that still runs if no instance of the current one has been placed. The last good
 /// one if the app has none, and waits for a migration.
 pub fn running_version<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
     let row = state.apps.get(app)?;
-    let mut version = row.last_good.filter(|_| state.awaits_migration(app)).unwrap_or(row.version);
+    let mut version = row
+        .last_good
+        .filter(|_| Gate::new(state, state.now).lacks_run(app) && !state.is_last_good(app))
+        .unwrap_or(row.version);
     if !state.app_instances(app).any(|row| row.task.is_some() && !state.is_outdated(row))
         && let Some(row) = state.app_instances(app).find(|row| row.is_live())
     {
@@ -400,21 +356,8 @@ fn restored_spec(
             spec.secret_revisions.insert(value.secret, value.revision);
         }
     }
-    // Its instance counts as finished. Without one, the next start of the project would run the old version on newer data.
-    if spec.is_migration()
-        && spec.instances == 0
-        && current.is_some_and(|current| spec.diff(&current.spec) == SpecChange::Replace)
-        && state.apps.get(app).is_some_and(|row| !row.has_unmigrated_data)
-    {
-        spec.instances = old.spec.instances;
-    }
-    // A later version that has finished stays, since the next release would otherwise find the migration stopped.
-    // An earlier one would run again before the next update of a service, and its success would hide a later failure.
-    let has_later_finished = || {
-        state.has_app_finished(app)
-            && current.is_some_and(|current| !state.is_older_definition(app, &current.spec, &old.spec))
-    };
-    if state.is_restorable_only_stopped(app, version) && !has_later_finished() {
+    // A migration that was turned off has never run.
+    if state.order.of_version(app, version).is_some_and(|order| order.is_off) {
         spec.instances = 0;
     }
     spec

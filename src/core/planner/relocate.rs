@@ -9,7 +9,8 @@ use super::app_instances::{AppInstances, is_unreachable};
 use super::capacity::{Bounds, Counts, next_batch};
 use super::kill_selection::victims;
 use crate::domain::{AppId, AppVersion, InstanceId, RunSpec};
-use crate::state::{ClusterState, InstanceRow};
+use crate::policy::gate::Gate;
+use crate::state::InstanceRow;
 
 /// Whether the app's `upgradeStrategy` allows a replacement to start before the old instance stops.
 pub fn starts_replacement_first(spec: &RunSpec) -> bool {
@@ -18,12 +19,13 @@ pub fn starts_replacement_first(spec: &RunSpec) -> bool {
 
 /// Plans the next batch of moves. `None` if the app has no relocating instances.
 pub(super) fn relocate(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     app: &AppId,
     app_version: &AppVersion,
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Option<Vec<Intent>> {
+    let state = gate.state();
     let target = app_version.spec.instances;
     let (relocating, staying): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
         app_instances.counted.iter().partition(|row| state.is_leaving(row) && !is_unreachable(row));
@@ -47,7 +49,7 @@ pub(super) fn relocate(
     let decommission = |ids, reason| Intent::decommission(state, app, ids, Some(bounds.min_healthy), reason);
     let moved = decommission(moved, "moved to another agent");
     let surplus = decommission(surplus, "more instances than desired");
-    Some(moved.into_iter().chain(surplus).chain(create(state, app, batch.start, new_id)).collect())
+    Some(moved.into_iter().chain(surplus).chain(create(gate, app, batch.start, new_id)).collect())
 }
 
 #[cfg(test)]

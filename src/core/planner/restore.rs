@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::every_agent::fit_to_agents;
-use super::migrations::{blocked_apps, final_failure};
+use super::final_failures::{dependents_of_failed, final_failure};
 use super::rollback::NewIds;
 use super::rollout::rollout_counts;
 use super::{SpecSource, change_app, next_version, plan_deployment};
 use crate::domain::{
     Action, ActionKind, AppData, AppId, AppVersion, Plan, RunSpec, SpecVersion, Step, Timestamp,
 };
+use crate::policy::gate::Gate;
 use crate::state::{
     AppChange, ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment,
 };
@@ -27,34 +28,44 @@ pub fn rollback_target<'a>(
     let is_possible = !deployment.is_rollback
         && state.current(app)?.spec.upgrade.options.has_auto_rollback()
         && deployment.changes.iter().any(|change| change.app == *app);
-    last_good(state, app).filter(|_| is_possible)
+    way_back(state, app).filter(|_| is_possible)
 }
 
-fn last_good<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
-    let good = state.apps.get(app)?.last_good?;
-    let earlier = state.versions.get(&(app.clone(), good))?;
-    (earlier.last_config_change != state.current(app)?.last_config_change).then_some((good, &**earlier))
+fn way_back<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
+    let version = state.way_back(app).filter(|_| !state.is_back_already(app))?;
+    Some((version, state.stored_version(app, version)?))
 }
 
-/// `None` if the app that has failed cannot be rolled back. A migration without further attempts ends its deployment even
-/// then, and keeps its version.
+/// `None` if the app that has failed cannot be rolled back, and may still succeed. One that is blocked, and a writer that must
+/// stay as it is, end their deployment even then, and keep their version.
 pub(super) fn roll_back(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     failed: &DeploymentRow,
     app: &AppId,
     reason: &str,
     ids: &mut dyn NewIds,
     now: Timestamp,
 ) -> Option<Command> {
-    let version = next_version(state, now);
+    let state = gate.state();
+    let (version, mut kept) = (next_version(state, now), Vec::new());
     let (mut changes, mut actions) = if rollback_target(state, failed, app).is_some() {
         restore(state, app, version).map(|(change, actions)| (vec![change], actions))?
     } else {
-        final_failure(state, app)?;
+        if !failed.is_rollback && state.converting_version(app).is_some() {
+            kept.push(format!(
+                "; {app} is not rolled back, since its new image may have changed its data; deploy a version that can read it, or go \
+                 back all the same with 'platformd rollback {app}'"
+            ));
+        } else if state.is_back_already(app)
+            || (failed.is_rollback && state.current(app)?.spec.is_writing_service())
+        {
+            kept.push(format!("; {app} has worked in this version; if a later one has converted its data, deploy one that can read it"));
+        } else {
+            final_failure(gate, failed, app)?;
+        }
         // The action does nothing, but lets this deployment replace the failed one.
         (Vec::new(), vec![action(app, ActionKind::Start)])
     };
-    let mut kept = Vec::new();
     let changed: BTreeSet<&AppId> = failed.changes.iter().map(|change| &change.app).collect();
     let mut continued: BTreeSet<&AppId> = failed.actions().map(|action| &action.app).collect();
     continued.remove(app);
@@ -77,11 +88,12 @@ pub(super) fn roll_back(
             }
         }
     }
-    for other in blocked_apps(state, failed, &continued) {
-        // Its step would end the wait. It may have instances, for example those of a deleted app with the same id.
-        if state.awaits_migration(other) {
-            continued.remove(other);
-        }
+    // They stay pending, or keep their earlier instances, until their migrations have succeeded.
+    let is_given_up = |migration: &AppId| failed.touches(migration) && !continued.contains(migration);
+    let waiting: BTreeSet<&AppId> =
+        failed.remaining_apps().filter(|other| gate.lacked_migrations(other).any(is_given_up)).collect();
+    continued.retain(|other| !waiting.contains(other));
+    for other in dependents_of_failed(state, failed, &continued) {
         if changes.iter().all(|change| change.app != *other)
             && other != app
             && let Some(change) = keep_stopped(state, other, version)
@@ -89,9 +101,9 @@ pub(super) fn roll_back(
             continued.remove(other);
             changes.push(change);
             actions.push(action(other, ActionKind::Scale));
-            let has_policy = state.current(app).is_some_and(|it| it.spec.restart_policy().is_some());
-            let awaited = if has_policy { "a service that has not succeeded" } else { "a migration" };
-            kept.push(format!("; {other} is not started, since it waits for {awaited}"));
+            kept.push(format!(
+                "; {other} is not started, since it waits for a service that has not succeeded"
+            ));
         }
     }
     // `DeploymentRow::touches` searches them by app.
@@ -156,12 +168,13 @@ fn reason_to_keep(
     }
     let was_ready =
         is_upgraded || rollout_counts(state, app, now).new_ready > 0 || state.was_new_instance_ready(app);
-    (was_ready && spec.data().is_some_and(AppData::is_written))
+    let is_converted = state.converting_version(app).is_some() && state.way_back(app).is_none();
+    (is_converted || (was_ready && spec.data().is_some_and(AppData::is_written)))
         .then_some("that may have converted the data in its volume")
 }
 
 fn restore(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<(AppChange, Vec<Action>)> {
-    let ((good, earlier), current) = (last_good(state, app)?, state.current(app)?);
+    let ((good, earlier), current) = (way_back(state, app)?, state.current(app)?);
     let mut spec = earlier.spec.clone();
     if state.apps.get(app)?.autoscaling.is_some() {
         spec.instances = current.spec.instances; // The load has not gone back with the version.

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use super::Intent;
 use super::advance::advance;
-use super::migrations::final_failure;
+use super::final_failures::final_failure;
 use super::restore::roll_back;
 use super::rollout::rollout_counts;
+use super::trials::awaited_verdict;
 use super::unready::{health_failure, unready_reason};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Rollout, RolloutPhase, TaskState, Timestamp,
     VersionErrorRates,
 };
+use crate::policy::gate::Gate;
 use crate::state::{AppRow, ClusterState, Command, DeploymentRow, InstanceRow};
 
 /// Grace period for a restarting instance to become ready during the canary and bake phases.
@@ -41,6 +43,7 @@ pub fn advance_deployments(
     ids: &mut dyn NewIds,
 ) -> (Vec<Command>, Option<Timestamp>) {
     let (mut commands, mut next_check_at) = (Vec::new(), None);
+    let gate = Gate::new(state, now);
     let failed_requests = |app: &AppId| {
         let options = &state.current(app)?.spec.upgrade.options;
         error_rates.get(app).filter(|rates| rates.is_failure(options))
@@ -52,15 +55,14 @@ pub fn advance_deployments(
         };
         let mut deadline = None;
         // A migration also fails at its first deployment, which is no upgrade.
-        let mut rollback = deployment
-            .remaining_apps()
-            .filter(|_| !deployment.is_rollback)
-            .find_map(|app| roll_back(state, deployment, app, &final_failure(state, app)?, ids, now));
+        let mut rollback = deployment.starting_apps().find_map(|app| {
+            roll_back(&gate, deployment, app, &final_failure(&gate, deployment, app)?, ids, now)
+        });
         for app in deployment.plan.upgraded_apps() {
             match failure(app) {
                 Ok(due) => deadline = deadline.into_iter().chain(due).min(),
                 Err(reason) if rollback.is_none() => {
-                    rollback = roll_back(state, deployment, app, &reason, ids, now);
+                    rollback = roll_back(&gate, deployment, app, &reason, ids, now);
                 }
                 Err(_) => {}
             }
@@ -148,8 +150,12 @@ pub fn rollout_failure(
     }
     let Some(rollout) = state.begun_rollout(app) else { return Ok(None) };
     let target = current.spec.instances;
-    if state.data_work_since(app).is_some() {
+    let has_migrated = || current.is_migration() && Gate::new(state, now).has_finished(app);
+    if state.data_work_since(app).is_some() || has_migrated() {
         return Ok(None);
+    }
+    if let Some(due) = awaited_verdict(state, current, now, leading_since)? {
+        return Ok(Some(due));
     }
     let attempts = current.spec.max_attempts().unwrap_or(1).saturating_mul(target);
     // The restart policy decides about these, in `final_failure`.
@@ -191,8 +197,13 @@ pub fn rollout_failure(
     if due > now {
         return Ok(Some(health_due.map_or(due, |other| other.min(due))));
     }
+    let gate = Gate::new(state, now);
+    if gate.awaits_long_work(app) {
+        return Ok(None);
+    }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
-    let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
+    let why = gate.may_change(app).describe(state, app).map(|text| format!("it {text}"));
+    let why = why.or_else(|| unready_reason(state, app, now)).or_else(|| slow_start(state, app));
     let why = why.or_else(|| failed_start(state, row)).or_else(|| stalled_pull(state, app));
     if why.is_none() && current.is_migration() {
         return Err(format!(

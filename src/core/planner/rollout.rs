@@ -81,7 +81,7 @@ fn ready_at(state: &ClusterState, row: &InstanceRow, app_listens: bool) -> Optio
     (!app_listens && !has_checks).then(|| task.started_at.map(|at| at.plus(min_ready)))?
 }
 
-impl StepPlanner<'_> {
+impl StepPlanner<'_, '_> {
     /// Returns whether the upgrade is finished.
     pub(super) fn upgrade(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
         if app_version.spec.instances == 0 {
@@ -96,9 +96,6 @@ impl StepPlanner<'_> {
         }
         if rollout.paused.is_some() {
             self.replace_stopped(app, app_version);
-            return false;
-        }
-        if app_version.is_migration() && self.stop_runs_before(app) {
             return false;
         }
         let counts = rollout_counts(self.state, app, self.now);
@@ -228,7 +225,7 @@ impl StepPlanner<'_> {
     /// Whether a new instance has been pending for `NO_CAPACITY_AFTER` past any backoff, while all placed new instances serve.
     fn lacks_capacity(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
         let state = self.state;
-        if !app_version.spec.upgrade.is_blue_green() || state.recoveries.held_apps.contains(app) {
+        if !app_version.spec.upgrade.is_blue_green() {
             return false;
         }
         let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
@@ -267,12 +264,8 @@ impl StepPlanner<'_> {
         let bounds = if stops_first { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
         let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
-        let to_stop = self.ready_to_replace(app, to_stop);
+        let to_stop = self.ready_to_stop(to_stop);
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
-        // A finished run counts as serving, so its removal would be refused until its successor has finished.
-        if app_version.is_migration() && counts.new_ready < bounds.min_healthy {
-            obsolete.retain(|row| !row.is_finished);
-        }
         let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
         self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
         self.decommission(app, to_stop, Some(bounds.min_healthy), REPLACED);
@@ -311,7 +304,7 @@ impl StepPlanner<'_> {
         };
         let batch = next_batch(batch_counts, bounds);
         let to_restart = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
-        let to_restart = self.ready_to_replace(app, to_restart);
+        let to_restart = self.ready_to_stop(to_restart);
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {

@@ -54,7 +54,10 @@ impl UnhealthyInstances {
 /// A replacement would get around a limit of restarts. An upgrade with a start period needs the kill to fail.
 fn can_replace(state: &ClusterState, row: &InstanceRow) -> bool {
     let is_limited = state.restart_policy(row).is_some_and(|policy| policy.retries.is_some());
-    !state.has_data_work(row) && (!is_limited || state.start_period(row).is_some())
+    // It may be converting its data. Its agent stops it if it is not.
+    let is_on_trial =
+        state.data_trial(row).is_some() && row.task.as_ref().is_some_and(|it| it.ready_at.is_none());
+    !is_on_trial && !state.has_data_work(row) && (!is_limited || state.start_period(row).is_some())
 }
 
 fn has_failed(task: &TaskRow) -> bool {

@@ -136,7 +136,7 @@ mod tests {
         for (completion, is_asked) in [(None, true), (Some(Completion::Required), false)] {
             let app = an_app("/work").service_ports(&[10001]).with(|spec| spec.completion = completion);
             let mut cluster = TestCluster::with_agents(1);
-            cluster.put(&app);
+            cluster.deploy(&app);
             let id = cluster.stage_one("/work");
             cluster.start_unready(&id);
             cluster.advance_time(Duration::from_secs(60));

@@ -6,11 +6,9 @@
 mod data_work;
 mod deleted_volumes;
 mod failed_starts;
-mod held_apps;
+pub mod gate;
 mod image_volumes;
-mod migrations;
 mod pulls;
 mod starting_dependencies;
 mod volume_backups;
-mod wait_reasons;
 mod writers;

@@ -1,11 +1,11 @@
-//! Holds a migration or a seed back while its database starts, for example after a reboot.
+//! Holds a seed back while its database starts, for example after a reboot.
 //!
 //! The steps of a deployment order only the apps that it changes. Most apps are retried until their dependencies answer,
-//! but one with a limited number of attempts would fail the release.
+//! but one whose restart policy has a limit would fail the release. Migrations have the gate instead.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::gate::Dependencies;
 use crate::domain::{AppId, AppVersion, Timestamp};
 use crate::state::{ClusterState, DeploymentRow};
 
@@ -21,24 +21,41 @@ impl ClusterState {
         now: Timestamp,
     ) -> Option<(&'a AppId, Timestamp)> {
         let spec = &dependent.spec;
-        let has_limited_attempts = spec.max_attempts().is_some()
-            || spec.restart_policy().is_some_and(|policy| policy.retries.is_some());
+        let has_limited_attempts = spec.restart_policy().is_some_and(|policy| policy.retries.is_some());
         if !has_limited_attempts || spec.instances == 0 || deployment.is_rollback {
             return None;
         }
         if self.app_instances(&dependent.app).any(|row| row.is_counted() && !self.is_outdated(row)) {
             return None;
         }
-        let mut limits = wait_limits(self, &dependent.app);
+        let mut limits = Dependencies::of(self, &dependent.app, spec).apps;
         // These are left to the steps.
         for app in deployment.remaining_apps() {
             limits.remove(app);
         }
-        let waits = limits.into_iter().filter_map(|(app, limit)| {
+        let waits = limits.into_iter().filter(|(_, limit)| !limit.is_zero()).filter_map(|(app, limit)| {
             // Restarts of the dependency must not make the wait endless.
-            Some((app, starting_since(self, app, now)?.min(deployment.started_at).plus(limit)))
+            Some((
+                app,
+                starting_since(self, app, now)?.min(deployment.started_at).plus(limit.min(START_TIME_MAX)),
+            ))
         });
         waits.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
+    }
+
+    /// A sentence without its subject.
+    pub fn describe_awaited_dependency(&self, app: &AppId, now: Timestamp) -> Option<String> {
+        let current = self.current(app)?;
+        let (dependency, until) =
+            self.app_deployments(app).find_map(|row| self.awaited_dependency(row, current, now))?;
+        // A chain may lead out of the reader's scope.
+        let is_known = current.spec.dependencies.contains(dependency.as_str())
+            || (current.spec.name_in_project(app).is_some() && dependency.parent() == app.parent());
+        let name = if is_known { dependency.as_str() } else { "an indirect dependency" };
+        Some(format!(
+            "waits for {name}, which is not healthy yet, for at most {} s more",
+            until.since(now).as_secs()
+        ))
     }
 }
 
@@ -58,23 +75,4 @@ fn starting_since(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<T
         latest = latest.max(Some(task.map_or(now, |task| task.staged_at)));
     }
     latest.or(is_upgraded.then_some(now))
-}
-
-/// How long `dependent` waits for each app that it needs, also through groups and others such as a connection pooler.
-/// The shortest timeout in a chain counts, and of several chains the most patient one.
-fn wait_limits<'a>(state: &'a ClusterState, dependent: &'a AppId) -> BTreeMap<&'a AppId, Duration> {
-    let mut limits: BTreeMap<&AppId, Duration> = BTreeMap::new();
-    let mut next = vec![(dependent, START_TIME_MAX)];
-    while let Some((app, limit_so_far)) = next.pop() {
-        let Some(AppVersion { spec, .. }) = state.current(app) else { continue };
-        for (id, other) in state.direct_dependencies(app, spec) {
-            let timeout = spec.lifecycle.dependency_timeouts.get(id);
-            let limit = timeout.map_or(limit_so_far, |timeout| limit_so_far.min(*timeout));
-            if limit > limits.get(other).copied().unwrap_or_default() {
-                limits.insert(other, limit);
-                next.push((other, limit));
-            }
-        }
-    }
-    limits
 }

@@ -1,6 +1,7 @@
 //! Keeps a writer from returning by itself to another image than the one that has last changed its data.
 
-use crate::domain::{AppId, AppVersion, DataTrial, Level, SpecVersion};
+use super::gate::Rule;
+use crate::domain::{AppId, AppVersion, DataTrial, Level, SpecChange, SpecVersion};
 use crate::state::{ClusterState, InstanceRow};
 
 impl ClusterState {
@@ -21,12 +22,38 @@ impl ClusterState {
     /// Whether the instance is a writer with another image than its last good version.
     pub fn has_untried_image(&self, row: &InstanceRow) -> bool {
         let Some(own) = self.app_version_of(row).filter(|it| asks_the_disk(it)) else { return false };
-        let good = self.apps.get(&row.app).and_then(|app| self.version(&app.id, app.last_good?));
+        let good = self.apps.get(&row.app).and_then(|app| self.stored_version(&app.id, app.last_good?));
         good.is_some_and(|good| !self.have_same_images(good, own))
     }
 
-    fn version(&self, app: &AppId, version: SpecVersion) -> Option<&AppVersion> {
-        self.versions.get(&(app.clone(), version)).map(|it| &**it)
+    /// The version to which an app returns if its current one fails. `None` if there is none, or it has the same configuration.
+    pub fn way_back(&self, app: &AppId) -> Option<SpecVersion> {
+        let good = self.apps.get(app)?.last_good?;
+        let version = self.converting_version(app).unwrap_or(good);
+        (self.stored_version(app, version)?.last_config_change != self.current(app)?.last_config_change)
+            .then_some(version)
+    }
+
+    /// Whether a writer has the definition to which it would return, so that a rollback would only restart it.
+    pub fn is_back_already(&self, app: &AppId) -> bool {
+        let earlier = self.way_back(app).and_then(|version| self.stored_version(app, version));
+        earlier.zip(self.current(app)).is_some_and(|(earlier, current)| {
+            asks_the_disk(current)
+                && current.spec.diff(&earlier.spec) != SpecChange::Replace
+                && self.have_same_images(earlier, current)
+        })
+    }
+
+    /// The version of a writer that may have changed its data with another image than that of the last good one.
+    pub fn converting_version(&self, app: &AppId) -> Option<SpecVersion> {
+        self.current(app).filter(|it| asks_the_disk(it) && Rule::WriterStays.holds())?;
+        let good = self.apps.get(app)?.last_good?;
+        // Its task may start before the leader learns of that.
+        let running = self.app_instances(app).filter(|row| row.is_live()).map(|row| row.version);
+        let opened = running.chain(self.order.data.get(app).and_then(|row| row.opened)).max()?;
+        let is_same = self.stored_version(app, good).zip(self.stored_version(app, opened));
+        (opened > good && !is_same.is_some_and(|(good, opened)| self.have_same_images(good, opened)))
+            .then_some(opened)
     }
 
     /// A tag that is resolved again may be another image, until its digest is known.

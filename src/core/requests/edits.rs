@@ -3,6 +3,7 @@
 //! The order of the steps decides which of several errors a client gets, and the order of its warnings.
 
 mod data_defaults;
+mod migrations;
 mod order;
 mod resolve;
 mod validate;
@@ -11,7 +12,7 @@ mod warn;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::groups::Edits;
-use super::{RequestError, authorization, cancelled_upgrades, stopped_migrations};
+use super::{RequestError, authorization, taken_over};
 use crate::domain::{Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion};
 use crate::planner::{Edit, TargetApp};
 use crate::state::{AppChange, ClusterState};
@@ -56,14 +57,12 @@ pub(super) fn plan(
     authorization::edits(access, state, edits)?;
     validate::new_patterns(state, edits)?;
     let resolved = resolve::apps(access, state, edits, version, service_ports)?;
-    let (draft, moves) =
-        order::with_migrations(access, state, edits, &resolved.released, version, resolved.draft)?;
-    let findings = validate::draft(access, state, edits, &draft)?;
-    let about_changes = warn::about_changes(access, state, edits, &draft.changes, findings);
+    let draft = migrations::add(access, state, edits, &resolved.released, version, resolved.draft)?;
+    let about_volumes = validate::draft(access, state, edits, &draft)?;
+    let about_changes = warn::about_changes(state, edits, &draft.changes);
     let order::Ordered { plan, changes, removed_last } = order::into_steps(access, state, edits, draft)?;
-    let about_steps = stopped_migrations::unrepeated(access, state, &edits.apps, &changes, &plan);
-    let renewed = cancelled_upgrades::renew_taken_over(state, &edits.apps, &plan, version, &changes);
-    let warnings = [edits.notes.clone(), resolved.warnings, moves, about_changes, about_steps];
+    let renewed = taken_over::renew_taken_over(state, &edits.apps, &plan, version, &changes);
+    let warnings = [edits.notes.clone(), resolved.warnings, about_changes, about_volumes];
     Ok(Planned {
         plan: order::with_kills(plan, instances_to_kill),
         changes: changes.into_iter().chain(renewed).collect(),
@@ -73,16 +72,6 @@ pub(super) fn plan(
         warnings: warnings.into_iter().flatten().collect(),
         removed_last,
     })
-}
-
-/// The app's version once `changes` are recorded. `None` if it then does not exist.
-pub(super) fn version_after<'a>(
-    state: &'a ClusterState,
-    changes: &'a [AppChange],
-    app: &AppId,
-) -> Option<&'a AppVersion> {
-    let change = changes.iter().find(|change| change.app == *app);
-    change.map_or(state.current(app), |change| change.content.as_deref())
 }
 
 /// The definition that the client sent, unless the edit uses a stored one.

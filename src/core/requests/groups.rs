@@ -60,15 +60,14 @@ pub struct Edits {
     pub(super) notes: Vec<(AppId, String)>,
     pub(super) release: Option<ReleaseRequest>,
     pub(super) extras: Vec<DeploymentExtra>,
-    /// Makes the deployment a rollback, even if no edit does. No failure undoes a rollback.
-    pub(super) is_rollback: bool,
+    /// Lets the deployment begin even if the gate blocks one of its apps.
+    pub(super) allows_blocked: bool,
 }
 
 impl Edits {
     /// Whether their deployment is a rollback, which runs no migration and is not rolled back itself.
     pub(super) fn make_rollback(&self) -> bool {
-        self.is_rollback
-            || self.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }))
+        self.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }))
     }
 
     /// Groups stay when their last app is removed. A new app replaces an empty group that has the same id.
@@ -99,7 +98,7 @@ impl Edits {
         }
         definitions.groups.iter().for_each(|group| editor.put(group));
         let mut edits = Self::of_apps(state, definitions.apps.clone());
-        edits.notes.extend(super::stopped_apps::start_held_back(state, &mut edits.apps));
+        edits.notes.extend(super::stopped_apps::left_stopped(state, &edits.apps));
         edits.apps.extend(editor.apps);
         edits.groups.extend(editor.groups);
         Self {

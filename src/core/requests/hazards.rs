@@ -66,9 +66,13 @@ fn listed(mut found: Vec<Hazard>) -> Vec<Hazard> {
 
 /// The hazards of commands that are not recorded yet.
 pub fn hazards_of(state: &ClusterState, now: Timestamp, commands: Vec<Command>) -> Vec<Hazard> {
+    hazards(state, &state_after(state, now, commands))
+}
+
+pub(super) fn state_after(state: &ClusterState, now: Timestamp, commands: Vec<Command>) -> ClusterState {
     let mut after = state.clone();
     apply(&mut after, state.index.saturating_add(1), &LogEntry { at: now, commands });
-    hazards(state, &after)
+    after
 }
 
 /// # Errors

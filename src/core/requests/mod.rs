@@ -5,7 +5,7 @@
 
 pub mod authorization;
 mod autoscaling;
-mod cancelled_upgrades;
+mod blocked;
 mod edits;
 mod error;
 mod groups;
@@ -17,16 +17,14 @@ mod project_addresses;
 mod project_edits;
 mod projects;
 mod releases;
-mod repeated_migrations;
 mod request;
 mod rollbacks;
 mod rollouts;
-mod running_migrations;
 mod secrets;
 mod service_ports;
 mod stopped_apps;
-mod stopped_migrations;
 mod stored_images;
+mod taken_over;
 mod undo;
 
 pub use edits::{InstancesToKill, requested_spec};

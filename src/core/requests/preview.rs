@@ -2,12 +2,13 @@
 
 use super::edits::{InstancesToKill, Planned, plan};
 use super::groups::{Edits, GroupEdit};
-use super::hazards::hazards_of;
+use super::hazards::{hazards, state_after};
 use super::project_edits::{self, ProjectEdit};
 use super::request::{check_scaling, scaled_apps};
 use super::{RequestContext, RequestError, passwords, projects};
 use crate::domain::{Access, AppId, DeploymentId, Hazard, Plan, RunSpec, SpecVersion};
 use crate::planner::{Definitions, next_version, replaces_instances};
+use crate::policy::gate::Gate;
 use crate::state::{AppChange, ClusterState, Command, GroupChanges, StartDeployment};
 
 /// What a deployment would change.
@@ -95,7 +96,7 @@ fn forced_start(edits: &Edits, planned: &Planned, version: SpecVersion) -> Start
         force: true,
         secrets: Vec::new(),
         request: None,
-        is_rollback: false,
+        is_rollback: edits.make_rollback(),
         failed: None,
         origin: None,
     }
@@ -108,10 +109,13 @@ fn dry_run(
     context: &RequestContext,
 ) -> Result<(Planned, Vec<Hazard>), RequestError> {
     let version = next_version(state, context.now);
-    let planned = plan(access, state, edits, &InstancesToKill::new(), version, context.service_ports)?;
+    let mut planned = plan(access, state, edits, &InstancesToKill::new(), version, context.service_ports)?;
     passwords::check_new_uses(state, context, &planned.changes)?;
-    let start = Command::StartDeployment(Box::new(forced_start(edits, &planned, version)));
-    let hazards = hazards_of(state, context.now, vec![start]);
+    let start = forced_start(edits, &planned, version);
+    let (id, may_be_blocked) = (start.id.clone(), edits.allows_blocked || start.is_rollback);
+    let after = state_after(state, context.now, vec![Command::StartDeployment(Box::new(start))]);
+    planned.warnings.extend(super::blocked::check(access, state, &after, &id, may_be_blocked)?);
+    let hazards = hazards(state, &after);
     check_scaling(&hazards, &scaled_apps(state, edits, &planned.changes))?;
     Ok((planned, hazards))
 }
@@ -128,8 +132,9 @@ fn preview(
         .deployments
         .values()
         .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()));
+    let gate = Gate::new(state, context.now);
     let preview = |change: AppChange| AppPreview {
-        replaces_instances: (replaces_instances(state, &change) || state.has_unfinished_upgrade(&change.app))
+        replaces_instances: (replaces_instances(state, &change) || gate.has_unfinished_upgrade(&change.app))
             && state.current(&change.app).is_some_and(|current| current.spec.instances > 0),
         spec: change.content.map(|version| version.spec),
         app: change.app,

@@ -7,7 +7,7 @@ use super::edits::{InstancesToKill, plan};
 use super::groups::{Edits, GroupEdit};
 use super::hazards::{check_accepted, hazards};
 use super::project_edits::{self, ProjectEdit};
-use super::{RequestError, authorization, cancelled_upgrades, passwords, projects, releases, stored_images};
+use super::{RequestError, authorization, blocked, passwords, projects, releases, stored_images, taken_over};
 use crate::domain::validate::SPEC_BYTES_MAX;
 use crate::domain::{
     Accepted, Access, AppId, AppVersion, DeploymentId, Hazard, HazardKind, SpecVersion, Timestamp,
@@ -161,6 +161,7 @@ pub fn plan_request(
         secrets,
     };
     check_size(&start)?;
+    let may_be_blocked = edits.allows_blocked || start.is_rollback;
     let scaled = scaled_apps(state, &edits, &start.changes);
     let mut extras = releases::plan(state, request, &edits, &start);
     extras.extend(edits.extras);
@@ -173,6 +174,7 @@ pub fn plan_request(
     }
     let mut after = state.clone();
     let mut commands = try_apply(&mut after, context.now, commands)?;
+    let waivers = blocked::check(access, state, &after, deployment, may_be_blocked)?;
     let hazards = hazards(state, &after);
     check_scaling(&hazards, &scaled)?;
     check_accepted(hazards, &request.accepted)?;
@@ -182,9 +184,10 @@ pub fn plan_request(
         commands.extend(try_apply(state, context.now, steps)?);
     }
     let (created, app, mut warnings) = (planned.created, planned.requested, planned.warnings);
+    warnings.extend(waivers);
     // Who rolls back does not want the rest of the release.
     if edits.apps.iter().all(|(_, edit)| edit.restored_version().is_none()) {
-        warnings.extend(cancelled.iter().flat_map(|row| cancelled_upgrades::left_behind(state, row)));
+        warnings.extend(cancelled.iter().flat_map(|row| taken_over::left_behind(state, row)));
     }
     Ok((
         commands,

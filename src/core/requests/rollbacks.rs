@@ -2,42 +2,39 @@
 
 use super::groups::Edits;
 use super::{RequestError, authorization};
-use crate::domain::{Access, AppId, AppVersion, SpecChange, SpecVersion};
-use crate::planner::releases::{running_version, undo_waiting_upgrade};
+use crate::domain::{Access, AppId, AppVersion, RunSpec, SpecVersion};
+use crate::planner::needs::unproven_migration;
+use crate::planner::releases::running_version;
 use crate::planner::{Edit, replaces_instances};
-use crate::state::{AppChange, ClusterState};
+use crate::policy::gate::Gate;
+use crate::state::{AppChange, ClusterState, Ticket};
 
 /// # Errors
-/// If an app would get a version that lacks its migration, or if that migration would count as finished.
+/// If an app would go back to a version that needs, or is, a migration that has never succeeded.
 pub(super) fn check_migrations(
     access: &Access,
     state: &ClusterState,
     edits: &Edits,
-    changes: &[AppChange],
 ) -> Result<(), RequestError> {
-    let is_rollback = edits.make_rollback();
     for (app, edit) in &edits.apps {
         let Some(version) = edit.restored_version() else { continue };
-        let (lacked, skips_run) = (state.lacked_migrations(app, version), state.would_skip_run(app, version));
-        if lacked.is_empty() && !skips_run {
+        let Some(migration) = unproven_migration(state, app, version) else { continue };
+        let is_stopped = |spec: &RunSpec| spec.instances == 0;
+        let starts_nothing = match edit {
+            Edit::Rollback(_) => state.stored_version(app, version).is_some_and(|it| is_stopped(&it.spec)),
+            // It only takes part in the rollback.
+            Edit::Restore { .. } => state.apps.get(app).is_some_and(|row| row.version == version),
+            _ => false,
+        };
+        if starts_nothing {
             continue;
         }
-        let changed = changes.iter().find(|change| change.app == *app).and_then(|it| it.content.as_deref());
-        let is_stopped = changed.or(state.current(app)).is_some_and(|it| it.spec.instances == 0);
-        // Only this edit of an existing app names the earlier configuration, so that the app waits for its migration again.
-        let waits_again = !skips_run && matches!(edit, Edit::Rollback(_)) && state.apps.contains(app);
-        if is_stopped && (changed.is_none() || waits_again || state.is_restorable_only_stopped(app, version))
-        {
-            continue;
-        }
-        let fault = if let Some(migration) = lacked.keys().next() {
+        let fault = if migration == app {
+            "is a migration that has not succeeded, and a rollback would not run it".to_owned()
+        } else {
             let is_known = authorization::app(access, state, migration).is_ok();
             let name = if is_known { migration.as_str() } else { "in another group" };
             format!("needs a version of its migration {name} that has not succeeded")
-        } else if omits_run(state, edit, app, changed, is_rollback) {
-            "is a migration that has not succeeded, and a rollback would not run it".to_owned()
-        } else {
-            continue;
         };
         return Err(RequestError::Invalid(format!(
             "version {version} of {app} {fault}; deploy the files of that version again, or choose another one"
@@ -46,34 +43,22 @@ pub(super) fn check_migrations(
     Ok(())
 }
 
-/// Whether an edit of a migration ends without running it. A group's rollback may just leave it as it is.
-fn omits_run(
-    state: &ClusterState,
-    edit: &Edit,
-    app: &AppId,
-    changed: Option<&AppVersion>,
-    is_rollback: bool,
-) -> bool {
-    let Some(changed) = changed else { return !matches!(edit, Edit::Rollback(_) | Edit::Restore { .. }) };
-    is_rollback
-        || changed.spec.instances == 0
-        || state.current(app).is_some_and(|current| changed.spec.diff(&current.spec) != SpecChange::Replace)
-}
-
 /// A warning for each migration that would run on data that a later version of it has worked on. Some tools then undo that
 /// work, and others fail.
-pub(super) fn older_migrations(
-    state: &ClusterState,
-    edits: &Edits,
-    changes: &[AppChange],
-) -> Vec<(AppId, String)> {
-    let is_stopped = |app: &AppId| state.current(app).is_some_and(|current| current.spec.instances == 0);
-    let started =
-        changes.iter().filter(|change| replaces_instances(state, change) || is_stopped(&change.app));
-    let runs = started
-        .filter_map(|change| change.content.as_deref())
-        .filter(|it| it.is_migration() && it.spec.instances > 0);
-    let older = runs.filter(|it| state.is_older_than_last_run(&it.app, &it.spec) && !edits.make_rollback());
+pub(super) fn older_migrations(state: &ClusterState, changes: &[AppChange]) -> Vec<(AppId, String)> {
+    let gate = Gate::new(state, state.now);
+    let is_older = |change: &&AppChange| {
+        let ticket = change.order.as_ref().and_then(|order| order.ticket);
+        let is_asked = change
+            .content
+            .as_ref()
+            .zip(ticket)
+            .is_some_and(|(it, ticket)| ticket.asked == it.last_config_change);
+        is_asked
+            && replaces_instances(state, change)
+            && ticket.is_some_and(|it| gate.is_overtaken(&change.app, Ticket { asked: it.definition, ..it }))
+    };
+    let older = changes.iter().filter(is_older);
     let describe =
         |app: &AppId| format!("{app} runs in an earlier version than the one that last ran on its data");
     older.map(|it| (it.app.clone(), describe(&it.app))).collect()
@@ -111,9 +96,9 @@ pub(super) fn older_writers(
 /// The edit that undoes a deployment's change of an app. It goes further back if the version `before` has not run for lack of a
 /// migration, or is that migration. `None` if the app was deleted in such a version.
 pub(super) fn undo(state: &ClusterState, app: &AppId, before: SpecVersion) -> Option<Edit> {
-    if !state.would_skip_migration(app, before) || state.is_restorable_only_stopped(app, before) {
+    let is_stopped = state.stored_version(app, before).is_some_and(|it| it.spec.instances == 0);
+    if is_stopped || unproven_migration(state, app, before).is_none() {
         return Some(Edit::Rollback(before));
     }
-    let last_good = state.apps.get(app)?.last_good;
-    undo_waiting_upgrade(state, app).or(Some(last_good.map_or(Edit::Scale(0), Edit::Rollback)))
+    Some(state.apps.get(app)?.last_good.map_or(Edit::Scale(0), Edit::Rollback))
 }

@@ -35,14 +35,16 @@ pub fn undo_except_writers(
 
 /// The services whose new version may have converted their data, or is doing so.
 fn converted_apps<'a>(state: &'a ClusterState, row: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
-    // Many databases convert their files before they are ready. One that has failed goes back, as it would by itself.
+    // Many databases convert their files before they are ready. One that has failed without changing a file goes back.
     let is_running = |app: &AppId| {
         let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
         new.filter_map(|row| row.task.as_ref()).any(|task| task.status.state == TaskState::Running)
     };
     let is_converting = move |app: &&AppId| {
         state.current(app).is_some_and(|current| current.spec.is_writing_service())
-            && (is_running(app) || row.remaining_apps().all(|other| other != *app))
+            && (is_running(app)
+                || state.converting_version(app).is_some()
+                || row.remaining_apps().all(|other| other != *app))
     };
     let created = row.changes.iter().filter(|change| change.before.is_none()).map(|change| &change.app);
     row.plan.upgraded_apps().chain(created).filter(is_converting).chain(state.upgraded_writers(row))

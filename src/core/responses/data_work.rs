@@ -34,7 +34,7 @@ impl ClusterState {
         ))
     }
 
-    /// The apps that a rollback has changed, without those that it only keeps stopped after a failed migration.
+    /// The apps that a rollback has changed, without those that it only keeps stopped after the failure of a service.
     pub fn restored_apps<'a>(&'a self, rollback: &'a DeploymentRow) -> impl Iterator<Item = &'a AppId> {
         rollback.changes.iter().map(|change| &change.app).filter(|app| {
             let version = self.versions.get(&((*app).clone(), rollback.version));

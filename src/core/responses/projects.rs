@@ -6,7 +6,9 @@ use crate::api_types::projects::{ProjectApp, ProjectInfo, ReleaseInfo, ReleaseRe
 use crate::domain::group::is_in_group;
 use crate::domain::release::SECRETS_GROUP;
 use crate::domain::{AppId, JobId, RunSpec};
+use crate::planner::needs::unproven_migration;
 use crate::planner::releases::{is_undone, obstacle};
+use crate::policy::gate::Gate;
 use crate::state::{ClusterState, Release, ReleaseOutcome};
 
 /// `None` if the group has no apps.
@@ -50,8 +52,12 @@ pub fn release_info(state: &ClusterState, project: &AppId, release: &Release) ->
         ReleaseOutcome::Succeeded if is_latest => ReleaseResult::Current,
         ReleaseOutcome::Succeeded => ReleaseResult::Superseded,
     };
+    let gate = Gate::new(state, state.now);
     let has_failed = |app: &&AppId| {
-        let has_failed_migration = || state.has_failed_last_run(app) && state.is_unfinished_migration(app);
+        let has_failed_migration = || {
+            gate.has_failed_last_run(app)
+                && release.apps.get(*app).is_some_and(|it| unproven_migration(state, app, *it).is_some())
+        };
         result == ReleaseResult::Current
             && (has_failed_migration()
                 || state.app_instances(app).any(|row| row.has_failed && !state.is_outdated(row)))

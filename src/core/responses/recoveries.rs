@@ -6,6 +6,7 @@ use crate::api_types::recoveries::{RecoveryInfo, RecoveryStatus};
 use crate::api_types::volume_backups::BackupInfo;
 use crate::api_types::volumes::VolumeInfo;
 use crate::domain::{AppId, AppVersion, Timestamp};
+use crate::policy::gate::Gate;
 use crate::state::{ClusterState, Recovery, RecoveryPhase};
 
 impl RecoveryInfo {
@@ -72,11 +73,16 @@ fn unrestored_directories(state: &ClusterState, row: &Recovery) -> Vec<String> {
 }
 
 fn starting_apps(state: &ClusterState, row: &Recovery, now: Timestamp) -> Vec<AppId> {
+    let gate = Gate::new(state, now);
     let is_starting = |it: &&AppVersion| {
         let serving = state.app_instances(&it.app).filter(|row| state.serves(row));
         let ready =
             serving.filter(|row| row.is_finished || row.is_ready() || state.is_not_listening(row, now));
-        state.recoveries.held_apps.contains(&it.app) || ready.count() < it.spec.instances as usize
+        if it.is_migration() {
+            !gate.has_finished(&it.app)
+        } else {
+            ready.count() < it.spec.instances as usize
+        }
     };
     let apps = state.apps_to_restart(&row.owner).into_iter().filter(|it| it.spec.instances > 0);
     let mut starting: BTreeSet<AppId> = apps.filter(is_starting).map(|it| it.app.clone()).collect();

@@ -84,6 +84,8 @@ pub struct ClusterState {
     /// Has rows only for stored versions (`StartDeployment`, `RecordStatuses`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(super) replaced_versions: Table<(AppId, SpecVersion), super::ReplacedVersion>,
+    #[serde(skip_serializing_if = "super::OrderFacts::is_unused")]
+    pub order: super::OrderFacts,
     /// Digests of images, by app and `last_config_change` (`StartDeployment`, `PinImages`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub images: Table<(AppId, SpecVersion), PinnedImages>,

@@ -175,7 +175,7 @@ pub enum Command {
     /// `controllers::instances`. Ignores tasks that have recovered.
     ReplaceUnhealthy { tasks: Vec<TaskId> },
     /// Launches pending instances. Proposed by `controllers::scheduling`. A placement is refused when
-    /// its instance is no longer pending, or its agent has too few free resources or is draining.
+    /// its instance is no longer pending, the gate may have closed since `seen_at`, or its agent has too few free resources or is draining.
     LaunchTasks {
         placements: Vec<Placement>,
         /// State index that the scheduler saw.
@@ -343,6 +343,9 @@ pub enum Command {
     RecordDirectories { deployment: DeploymentId, project: AppId, directories: ProjectDirectories },
     /// As `RecordDirectories`, for releases, jobs, policies and secrets.
     RecordExtras { deployment: DeploymentId, extras: Vec<super::DeploymentExtra> },
+    /// Gives pending instances with volumes the version of their next task. Proposed by `controllers::instances`, from
+    /// [`Level::V0_5`] on. Refused unless the app has the version `expected`.
+    SetVersion { app: AppId, expected: SpecVersion, version: SpecVersion, instances: Vec<InstanceId> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -456,6 +459,9 @@ pub struct AppChange {
     /// The digests with which a new configuration begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<PinnedImages>,
+    /// Needs [`Level::V0_5`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<Box<super::VersionOrder>>,
 }
 
 /// New settings of groups by path, or `None` to remove a group.
@@ -515,6 +521,7 @@ impl Command {
             Self::ResumeUpgrade { .. } => "resume_upgrade",
             Self::CancelDeployment { .. } => "cancel_deployment",
             Self::CreateInstances { .. } => "create_instances",
+            Self::SetVersion { .. } => "set_version",
             Self::SetInstances { .. } => "set_instances",
             Self::SetAutoscaling { .. } => "set_autoscaling",
             Self::Autoscale { .. } => "autoscale",

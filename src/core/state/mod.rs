@@ -30,6 +30,7 @@ pub mod invariants;
 pub mod jobs;
 pub mod joins;
 pub mod kv;
+mod order;
 mod owner;
 pub mod packed;
 mod project_directories;
@@ -68,7 +69,7 @@ pub use datacenters::{DatacenterChange, Datacenters, LinkRow};
 pub use event::{Event, Origin};
 pub use failed_starts::FailedStarts;
 pub use failures::{DeploymentFailures, FailedTask};
-pub use frozen::{DataMoves, MigrationResult, ReplacedVersion, replacing_directories};
+pub use frozen::{DataMoves, ReplacedVersion, replacing_directories};
 pub use groups::{EarlierGroups, GroupChangeRecord, GroupVersionRow};
 pub use history::{EventId, History, PastEvent};
 pub use hosts::HostConflict;
@@ -79,6 +80,7 @@ pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, Schedu
 pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
+pub use order::{DataRow, MigrationRun, OrderFacts, RunOutcome, Ticket, VersionOrder};
 pub use project_volumes::ProjectVolume;
 pub use pulls::RecordedPull;
 pub use quotas::{QuotaExceeded, RoleLimit};

@@ -13,7 +13,8 @@ pub struct Recoveries {
     /// The latest ones, by their new volume.
     pub ended: Table<InstanceId, Recovery>,
     pub lost: Table<InstanceId, LostVolume>,
-    /// Apps that start no task until their dependencies serve, each with the owner of the volume that has changed.
+    /// Apps that start no task until their dependencies serve, each with the owner of the volume that has changed. Empty
+    /// from level 8 on.
     pub held_apps: Table<AppId, AppId>,
 }
 
@@ -69,7 +70,7 @@ pub enum RecoveryChange {
     /// Precedes the commands that give these volumes up.
     RecordLoss(Vec<(AgentId, InstanceId)>),
     ForgetLoss(Vec<InstanceId>),
-    /// Lets held apps start. Migrations that have finished run again.
+    /// Only in the logs of level 7: lets held apps start.
     Release(Vec<AppId>),
     /// Follows `RecordLoss`. No empty volume takes the place of these until their loss is forgotten. Needs level 8.
     AwaitLost(Vec<InstanceId>),

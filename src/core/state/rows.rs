@@ -179,7 +179,7 @@ pub struct AppRow {
     /// From `SetAutoscaling`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<AutoscalePolicy>,
-    /// The latest run of a migration has failed or was stopped. A rollback leaves this set (`RecordStatuses`).
+    /// The latest run of a migration has failed or was stopped. This and the next five fields are empty from level 8 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_run: bool,
     /// The version of a migration whose run has ended last, with or without success (`RecordStatuses`).

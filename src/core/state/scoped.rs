@@ -71,6 +71,15 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
     follow(&mut view.replaced_versions, &old.replaced_versions, &new.replaced_versions, |(app, _), row| {
         scope.covers_app(app).then(|| Arc::clone(row))
     });
+    follow(&mut view.order.versions, &old.order.versions, &new.order.versions, |(app, _), row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.order.runs, &old.order.runs, &new.order.runs, |app, row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.order.data, &old.order.data, &new.order.data, |owner, row| {
+        scope.covers_path(owner.as_str()).then(|| Arc::clone(row))
+    });
     follow(&mut view.images, &old.images, &new.images, |(app, _), row| {
         scope.covers_app(app).then(|| Arc::clone(row))
     });

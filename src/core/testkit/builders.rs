@@ -291,6 +291,7 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
                 content: None,
                 same_as: None,
                 images: None,
+                order: None,
             });
             planned.push((app.clone(), None));
             continue;
@@ -301,6 +302,10 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
         changes.extend(change);
         planned.push((app.clone(), Some((spec, is_replaced))));
+    }
+    if state.level() >= crate::domain::Level::V0_5 {
+        let defined = targets.iter().map(|(app, _)| app).collect();
+        crate::planner::needs::assign(state, &GroupChanges::new(), &mut changes, &[].into(), &defined);
     }
     let start = StartDeployment {
         id,

@@ -11,7 +11,7 @@ use super::{Controller, ControllerError, LeaderStore};
 use crate::agent_client::AgentClient;
 use crate::service::ClusterService;
 use platformd_core::domain::InstanceId;
-use platformd_core::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd_core::planner::recoveries::{RecoveryStep, ended_losses, next_step};
 use platformd_core::protocol::volume_jobs::{VolumeJob, VolumeJobState};
 use platformd_core::state::{ClusterState, Command, Recovery, RecoveryChange};
 
@@ -50,7 +50,7 @@ impl Recoveries {
     async fn pass(&mut self) -> Result<Option<Instant>, ControllerError> {
         self.running.remove_finished();
         let (state, now) = self.runner.store.snapshot();
-        let mut changes = plan_starts(&state);
+        let mut changes = Vec::from_iter(ended_losses(&state));
         for row in state.recoveries.running.values() {
             let (runner, row, volume) = (Arc::clone(&self.runner), Arc::clone(row), row.volume.clone());
             match next_step(&state, &row, now) {

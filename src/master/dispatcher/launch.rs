@@ -113,8 +113,9 @@ fn release_check(state: &ClusterState, row: &InstanceRow) -> Option<ReleaseCheck
     let check = state.current(&row.app)?.spec.release_check()?;
     let is_rollback = state.app_deployments(&row.app).any(|deployment| deployment.is_rollback);
     let good = state.apps.get(&row.app)?.last_good;
-    let is_new = !state.is_outdated(row) && !state.is_last_good(&row.app) && !(is_rollback && good.is_some());
-    (is_new && state.level() >= Level::V0_5).then_some(check)
+    let is_released =
+        state.is_outdated(row) || state.is_last_good(&row.app) || (is_rollback && good.is_some());
+    (!is_released && state.level() >= Level::V0_5).then_some(check)
 }
 
 /// Log index up to which the instance must have reloaded its keys; the task gets SIGHUP when it increases.

@@ -20,15 +20,16 @@ use platformd_base::store::in_memory::InMemoryStore;
 use platformd_base::store::{Leadership, ProposeError, ReadError, StateStore, View};
 use platformd_base::transport::{Connection, Purpose, Security};
 use platformd_core::domain::{
-    AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Goal, Incarnation,
-    InstanceId, Level, Plan, PortRanges, Resources, RunSpec, Scalar, SpecVersion, TaskId, TaskState,
-    TaskStatus, Timestamp, UpdateId,
+    AgentConditions, AgentId, AgentInfo, AppId, ClusterId, DeploymentId, Goal, Incarnation, InstanceId,
+    Level, Plan, PortRanges, Resources, RunSpec, Scalar, SpecVersion, TaskId, TaskState, TaskStatus,
+    Timestamp, UpdateId,
 };
+use platformd_core::planner::{SpecSource, change_app};
 use platformd_core::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, Register, StatusUpdate, TaskReport,
     protocol_version,
 };
-use platformd_core::state::{AppChange, Applied, Command, GroupChanges, Placement, StartDeployment};
+use platformd_core::state::{Applied, Command, GroupChanges, Placement, StartDeployment};
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
@@ -185,24 +186,12 @@ impl TestDispatcher {
         let version = SpecVersion(Timestamp::from_millis(5));
         if self.store.snapshot().apps.is_empty() {
             let spec = RunSpec { cmd: Some("run".into()), ..RunSpec::default() };
-            let app_version = AppVersion {
-                app: app(),
-                spec,
-                last_scaling: version,
-                last_config_change: version,
-                keys_index: 0,
-            };
+            let change = change_app(&Default::default(), &app(), spec, version, SpecSource::Edited).unwrap();
             self.store.record(vec![Command::StartDeployment(Box::new(StartDeployment {
                 id: DeploymentId::new("d"),
                 version,
                 plan: Plan::default(),
-                changes: vec![AppChange {
-                    app: app(),
-                    expected: None,
-                    content: Some(Box::new(app_version)),
-                    same_as: None,
-                    images: None,
-                }],
+                changes: vec![change],
                 groups: GroupChanges::new(),
                 assigned_ports: Vec::new(),
                 force: false,

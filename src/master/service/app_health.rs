@@ -7,6 +7,7 @@ use super::instance_tallies::{InstanceTallies, InstanceTally};
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::status::ProblemCode;
 use platformd_core::domain::{AppId, AppVersion, TaskId, Timestamp};
+use platformd_core::policy::gate::{Blocked, Gate, Verdict};
 use platformd_core::state::{AppRow, ClusterState, TaskFailure};
 
 /// How long after the end of its backoff a failure counts as recent.
@@ -58,10 +59,11 @@ pub(super) fn health_from_tallies<'a>(
         state.deployments.values().flat_map(|row| row.actions().map(|it| (&it.app, row.started_at)));
     let deploying_since: BTreeMap<&AppId, Timestamp> = actions.collect();
     let rows = state.apps.values().filter(|row| only.is_none_or(|only| *only == row.id));
+    let gate = Gate::new(state, now);
     let health = rows.filter_map(|row| {
         let unknown_tasks = unknown_tasks.get(&row.id).copied().unwrap_or(0);
         Some(health(
-            state,
+            &gate,
             row,
             state.current(&row.id)?,
             tallies.of_app(&row.id),
@@ -74,7 +76,7 @@ pub(super) fn health_from_tallies<'a>(
 }
 
 fn health<'a>(
-    state: &ClusterState,
+    gate: &Gate<'_>,
     row: &'a AppRow,
     current: &AppVersion,
     instances: &InstanceTally,
@@ -82,11 +84,14 @@ fn health<'a>(
     unknown_tasks: usize,
     now: Timestamp,
 ) -> AppHealth<'a> {
-    // Its finished instance is about data that is gone.
-    let is_held = !instances.has_live && state.is_held_migration(&row.id);
-    let InstanceTally { running, finished, serving, .. } = *instances;
-    let (running, finished, serving) = if is_held { (0, 0, 0) } else { (running, finished, serving) };
-    let desired = current.spec.instances as usize;
+    let (state, desired) = (gate.state(), current.spec.instances as usize);
+    let InstanceTally { mut running, mut finished, mut serving, .. } = *instances;
+    // A migration has instances only for its latest run, which may have been on other data.
+    if current.is_migration() && !instances.has_live {
+        finished = if gate.has_finished(&row.id) { desired } else { 0 };
+        (running, serving) = (finished, finished);
+    }
+    let verdict = if deploying_since.is_none() { gate.verdict(&row.id) } else { Verdict::Open };
 
     let backoff = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
     let is_during_deployment =
@@ -99,13 +104,13 @@ fn health<'a>(
     let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
     let is_failing = desired > finished
         && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
-    let has_failed = (row.has_failed_run || instances.has_failed || !row.moves.unmigrated.is_empty())
+    let has_failed = current.is_migration()
         && desired > 0
-        && current.is_migration()
+        && gate.has_failed_last_run(&row.id)
         && deploying_since.is_none()
         && !instances.has_live
         && instances.pending_since.is_none();
-    // After a rollback, the finished instance of the earlier version is still there.
+    // After a rollback, the earlier version has finished.
     let ready = if has_failed { 0 } else { serving.min(desired) };
     // Nothing replaces it, so other replicas must not hide it.
     let has_failed =
@@ -118,7 +123,7 @@ fn health<'a>(
         () if deploying_since.is_some() => AppStatus::Deploying,
         () if desired == 0 && running == 0 => AppStatus::Stopped,
         () if instances.has_failed_check => AppStatus::Unhealthy,
-        () if running < desired || state.is_migration_skipped(&row.id) => AppStatus::Pending,
+        () if running < desired => AppStatus::Pending,
         () if desired > 0 && finished >= desired => AppStatus::Finished,
         () => AppStatus::Running,
     };
@@ -126,14 +131,20 @@ fn health<'a>(
     let backoff_end = row.delay.map(|delay| delay.until()).unwrap_or_default();
     let pending_since =
         instances.pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
-    let is_short = ready < desired && deploying_since.is_none();
+    // A migration that runs is not short of anything.
+    let is_short =
+        ready < desired && deploying_since.is_none() && !(current.is_migration() && running >= desired);
     let down_since = if ready == 0 && !current.is_migration() { down_since(state, row, now) } else { None };
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
         _ if desired > 0 && finished >= desired => (None, None),
         // It runs when its database is started.
-        AppStatus::Pending if state.awaits_start_of_database(&row.id) => (None, None),
+        AppStatus::Pending
+            if current.is_migration() && matches!(verdict, Verdict::Blocked(Blocked::Stopped(_))) =>
+        {
+            (None, None)
+        }
         // The brake names the number of agents that it waits for.
         _ if instances.has_unconfirmed => (None, None),
         AppStatus::Failing | AppStatus::Failed => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
@@ -144,7 +155,7 @@ fn health<'a>(
         _ if down_since.is_some() => (Some(ProblemCode::AppDown), down_since),
         _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
         _ if is_short && instances.has_unreachable => (Some(ProblemCode::AppUnreachable), None),
-        _ if state.is_held_by_migration(&row.id) => (Some(ProblemCode::UpgradeCancelled), None),
+        _ if verdict.is_blocked() => (Some(ProblemCode::UpgradeCancelled), None),
         _ if is_short => (Some(ProblemCode::AppStarting), None),
         _ if instances.has_outdated && deploying_since.is_none() => {
             (Some(ProblemCode::UpgradeCancelled), None)

@@ -3,24 +3,22 @@
 use super::{Caller, ClusterService, Preview, ServiceError, StartedDeployment, WriteOptions};
 use platformd_core::api_types::definitions::VersionOutcome;
 use platformd_core::domain::{AppId, Object, Permission};
-use platformd_core::planner::{Definitions, unsuccessful_versions};
+use platformd_core::planner::{Definitions, needs, unsuccessful_versions};
 use platformd_core::requests::{Change, authorization, check_directories, preview_definitions};
-use platformd_core::state::{ClusterState, MigrationResult, ReplacedVersion};
+use platformd_core::state::ClusterState;
 
 /// The stored versions of an app or pod, the newest first.
 pub fn version_outcomes(state: &ClusterState, app: &AppId) -> Vec<VersionOutcome> {
     let unsuccessful = unsuccessful_versions(state, app);
     let secrets = state.current(app).map(|current| &current.spec.secret_revisions);
+    let current = state.apps.get(app).map(|row| row.version);
     let outcomes = state.app_versions(app).map(|(version, content)| {
-        let replaced = state.replaced_version(app, version);
-        let is_current_and_good =
-            state.apps.get(app).is_some_and(|row| row.version == version && row.last_good == Some(version));
-        let has_worked = (replaced == Some(&ReplacedVersion::Worked) || is_current_and_good)
-            && state.migration_result(app, version) != Some(MigrationResult::Unfinished);
+        let is_unproven = needs::unproven_migration(state, app, version).is_some();
+        let has_worked = needs::has_worked(state, app, version) && !is_unproven;
         VersionOutcome {
             has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
             version: version.to_string(),
-            is_unsuccessful: unsuccessful.contains(&version) || (replaced.is_some() && !has_worked),
+            is_unsuccessful: unsuccessful.contains(&version) || (is_unproven && Some(version) != current),
             has_worked,
         }
     });

@@ -38,7 +38,7 @@ pub(super) fn run(api: &TestApi, fails: impl Fn(&ClusterState, &InstanceRow) -> 
         let (commands, _) = advance_deployments(&api.state(), &Default::default(), now, now, &mut RandomIds);
         commands.into_iter().for_each(|command| api.record(command));
         let placements = run_cycle(&SchedulingView::of(&api.state(), Default::default()), now).placements;
-        api.record(Command::LaunchTasks { placements: placements.clone(), seen_at: 0 });
+        api.record(Command::LaunchTasks { placements: placements.clone(), seen_at: api.state().index });
         let state = api.state();
         for row in placements
             .iter()

@@ -8,7 +8,7 @@ use axum::http::Method;
 use platformd::api::routes;
 use platformd::domain::image_volume::{ImageVolume, ImageVolumeContent, ImageVolumeUsage};
 use platformd::domain::{AgentId, AppId, InstanceId, Level, MachineReport, VolumeAction};
-use platformd::planner::recoveries::plan_starts;
+use platformd::planner::recoveries::ended_losses;
 use platformd::state::{ClusterState, Command, InstanceRow};
 use platformd::testkit::{TestCluster, an_agent, an_app};
 use serde_json::{Value, json};
@@ -316,7 +316,7 @@ impl Cell {
     fn harm(&mut self) -> Option<&'static str> {
         for _ in 0..40 {
             self.cluster.advance_time(Duration::from_secs(5));
-            let starts = plan_starts(&self.cluster.state);
+            let starts = ended_losses(&self.cluster.state);
             self.cluster.record(starts.into_iter().map(Command::from).collect());
             self.cluster.plan();
             self.cluster.place();

@@ -45,7 +45,7 @@ fn relaunch(api: &TestApi, task: &TaskId) -> TaskId {
         ports: Vec::new(),
     };
     api.clock.advance(Duration::from_secs(10));
-    api.record(Command::LaunchTasks { placements: vec![placement], seen_at: 0 });
+    api.record(Command::LaunchTasks { placements: vec![placement], seen_at: api.state().index });
     report(api, &next, TaskState::Running);
     next
 }

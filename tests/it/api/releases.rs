@@ -25,6 +25,7 @@ use axum::Router;
 use axum::extract::Request;
 use platformd::domain::{AppId, InstanceId, Level, RunSpec, TaskState};
 use platformd::keyring::{Keyring, Plaintext};
+use platformd::policy::gate::Gate;
 use platformd::service::{Caller, ClusterService, Definitions, Edit, WriteOptions};
 use platformd::state::Command;
 use platformd::testkit::{TestCluster, an_agent, has_programs};
@@ -147,7 +148,8 @@ impl Shop {
         const CHANGES: [&str; 8] =
             ["deploy", "update", "scale", "restart", "stop", "start", "rollback", "delete"];
         let state = &self.cluster.state;
-        let is_migrating = state.apps.iter().any(|(app, _)| state.has_live_run(app));
+        let is_migrating =
+            state.order.runs.values().any(|runs| runs.iter().any(|run| !run.members.is_empty()));
         match line.split_once(' ') {
             Some(("unasked", rest)) => rest.to_owned(),
             Some((verb, _)) if is_migrating && CHANGES.contains(&verb) && !line.contains("--yes") => {
@@ -218,6 +220,10 @@ impl Shop {
         let app = json!({"id": "/shop/web", "cpus": 0.1, "container": container});
         api.post("/v2/apps", app).await.expect_status(201);
         self.cluster.state = (*api.state()).clone();
+    }
+
+    fn gate(&self) -> Gate<'_> {
+        Gate::new(&self.cluster.state, self.cluster.now())
     }
 
     fn has(&self, service: &str) -> bool {

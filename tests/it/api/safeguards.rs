@@ -1,6 +1,7 @@
 //! Releases of apps with data: pulls before a stop, kept images, migrations, first starts, and early rollbacks.
 
 mod awaited_migrations;
+mod converted_data;
 mod replaced_migrations;
 
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl Shop {
             let intents = reconcile(&api.state(), now, &mut |app| RandomIds.instance(app)).intents;
             intents.into_iter().for_each(|intent| api.record(intent.into()));
             let placements = run_cycle(&SchedulingView::of(&api.state(), Default::default()), now).placements;
-            api.record(Command::LaunchTasks { placements, seen_at: 0 });
+            api.record(Command::LaunchTasks { placements, seen_at: api.state().index });
             watch(&api.state());
             for update in simulated_agent_updates(&api.state(), now, |_| true) {
                 let app = match &update {
@@ -302,9 +303,12 @@ async fn failed_migration_runs_once_for_each_deploy() {
                 [None, None, None, web.clone()]
             );
             assert_eq!(shop.status("migrate").await, "failed");
-            assert_eq!(shop.0.get("/v1/status").await.json()["appsNotReady"], 1);
+            expect_part(
+                shop.0.get("/v1/status").await.json(),
+                "cannot start, since its migration /shop/migrate",
+            );
         }
-        expect_part(shop.failures(), "/shop/worker is not started");
+        expect_part(shop.failures(), "is not repeated by itself");
         shop.deploy(&release).await;
         shop.run(&[]);
         assert_eq!([shop.status("migrate").await, shop.status("mailer").await], ["finished", "running"]);
@@ -344,8 +348,7 @@ async fn migration_without_a_limit_is_failed_after_a_rollback_and_not_repeated()
                 shop.wait(60, &["migrate"]);
             }
         }
-        // The earlier definition changes nothing.
-        shop.deploy(&[unlimited_migration("1")]).await;
+
         shop.run(&["migrate"]);
         assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("failed")));
         expect_part(shop.0.get("/v1/status").await.json(), "upgrade_rolled_back");
@@ -379,7 +382,7 @@ async fn stop_of_a_surplus_run_leaves_a_migration_finished() {
     let surplus = shop.task("migrate").unwrap().id;
     let path = format!("/v2/apps/shop/migrate/tasks/{surplus}?scale=true&force=true");
     shop.0.delete(&path).await.expect_status(200);
-    shop.run(&["migrate"]);
+    shop.run(&[]);
     assert_eq!((shop.task("migrate"), shop.status("migrate").await), (None, json!("finished")));
 }
 
@@ -395,8 +398,9 @@ async fn migration_says_which_database_it_waits_for() {
     assert_eq!(shop.task("migrate"), None);
     expect_part(shop.progress("migrate").await, "dependency_starting");
     expect_part(shop.0.get("/v2/apps/shop/migrate/explain").await.json(), "The app waits for /shop/db,");
-    shop.wait(300, &["db", "migrate"]);
-    assert!(shop.task("migrate").is_some(), "{}", shop.failures());
+    shop.wait(3_600, &["db", "migrate"]);
+    assert_eq!(shop.task("migrate"), None);
+    expect_part(shop.failures(), "it waits for /shop/db, which is not ready yet");
 }
 
 #[tokio::test]
@@ -461,7 +465,7 @@ async fn upgrading(db: impl Fn(&str) -> Value) -> Shop {
 }
 
 #[tokio::test]
-async fn unhealthy_writer_is_reported_and_rolled_back_after_its_grace() {
+async fn unhealthy_writer_is_reported_and_fails_after_its_grace() {
     let shop = upgrading(db).await;
     shop.run(&["db"]);
     let progress = shop.progress("db").await;
@@ -472,8 +476,10 @@ async fn unhealthy_writer_is_reported_and_rolled_back_after_its_grace() {
     );
     shop.wait(250, &["db"]);
     assert_eq!(shop.failures(), "");
-    shop.run(&["db"]);
+    // An agent that never says whether a file has changed.
+    shop.wait(200, &["db"]);
     expect_part(shop.failures(), "start_period");
+    expect_part(shop.failures(), "/shop/db is not rolled back");
 }
 
 #[tokio::test]

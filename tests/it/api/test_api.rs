@@ -466,7 +466,7 @@ impl TestApi {
             }
         };
         let placements = ids.iter().enumerate().map(placement).collect();
-        self.record(Command::LaunchTasks { placements, seen_at: 0 });
+        self.record(Command::LaunchTasks { placements, seen_at: self.state().index });
         ids.iter().map(|id| TaskId::of(id, 1)).collect()
     }
 

@@ -172,7 +172,7 @@ async fn unbalanced() -> TestApi {
     let state = api.state();
     let view = platformd::scheduler::SchedulingView::of(&state, Default::default());
     let placements = platformd::scheduler::run_cycle(&view, state.now).placements;
-    api.record(Command::LaunchTasks { placements, seen_at: 0 });
+    api.record(Command::LaunchTasks { placements, seen_at: api.state().index });
     let running = |row: &InstanceRow| {
         let status = TaskStatus::new(TaskState::Running, state.now, "");
         (row.task.as_ref().unwrap().id.clone(), status)

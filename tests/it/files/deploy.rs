@@ -216,12 +216,20 @@ async fn yaml_of_status_has_no_defaults_and_restarts_nothing() {
         let output = master.deploy(&std::fs::read_to_string(&file).unwrap()).await.expect(0, &[]);
         assert!(!output.contains("Warning"), "{file:?}: {output}");
         for id in master.ids() {
-            let versions = master.api.state().versions.len();
+            let before = master.api.state();
             let yaml = master.run(&format!("status {id} -o yaml"), "").await.expect(0, &[]);
             assert!(yaml.starts_with(&format!("id: {id}\n")) && !yaml.contains("killSelection"), "{yaml}");
             let output = master.deploy(&yaml).await.expect(0, &[]);
+            let (after, id) = (master.api.state(), platformd::domain::AppId::parse(&id).unwrap());
+            let current = before.current(&id).unwrap();
             assert!(
-                !output.contains("Warning") && master.api.state().versions.len() == versions,
+                !output.contains("Warning") && after.current(&id).unwrap().spec == current.spec,
+                "{yaml}{output}"
+            );
+            // No task runs here, so a migration is asked for its run again.
+            assert_eq!(
+                after.versions.len() - before.versions.len(),
+                usize::from(current.is_migration()),
                 "{yaml}{output}"
             );
         }

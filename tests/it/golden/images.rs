@@ -23,6 +23,7 @@ fn reads_log_entry_with_image_digests() {
         content: Some(Box::new(content)),
         same_as: None,
         images: Some(PinnedImages { digests: digests.clone(), is_restored: true }),
+        order: None,
     };
     let start = StartDeployment {
         id: DeploymentId::new("d1"),

@@ -115,6 +115,7 @@ fn version_1_commands() -> LogEntry {
             content: Some(Box::new(content)),
             same_as: None,
             images: None,
+            order: None,
         }],
         groups: GroupChanges::new(),
         assigned_ports: vec![10_000],

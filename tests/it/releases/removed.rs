@@ -33,6 +33,7 @@ const REMOVED: &[Removed] = &[
     Properties("Agent", AGENT),
     Fields("/v1/members", ".members[]", MEMBER),
     Properties("Member", MEMBER),
+    Properties("ChangeProgress", "lacksRun"),
     Fields("/v1/offers", ".withheld[]", "why"),
     Properties("WithheldOffer", "why"),
     Fields("/v1/rebalance*", "", MOVE_PLAN),

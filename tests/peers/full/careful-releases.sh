@@ -130,7 +130,7 @@ retries_only_on_request() {
         deploy 6 --profile more
         printed "$runs /runs/log"
         soon has_status migrate failed
-        soon has_status worker stopped
+        soon has_status worker pending
     done
     deploy 0 --profile more
     has_status migrate finished

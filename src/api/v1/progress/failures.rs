@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::progress::{Note, NoteCode};
 use platformd_core::domain::{AppId, DeploymentId, SpecChange, TaskState, Timestamp};
 use platformd_core::state::{ClusterState, TaskRow};
@@ -75,18 +74,6 @@ pub(super) fn is_ahead_of_step(state: &ClusterState, app: &AppId) -> bool {
 pub(super) fn final_exit(state: &ClusterState, app: &AppId, deployment: &str) -> Option<String> {
     let is_done = !state.deployments.contains(&DeploymentId::new(deployment));
     let spec = &state.current(app).filter(|_| is_done)?.spec;
-    if spec.instances > 0 && state.has_failed_last_run(app) && !state.is_finished_before_failed_run(app) {
-        let reason = if state.only_lacks_run(app) {
-            AppDataInfo::LACKS_RUN
-        } else {
-            "its last run failed or was aborted"
-        };
-        return state
-            .app_deployments(app)
-            .next()
-            .is_none()
-            .then(|| format!("{reason}; it runs again at the next deploy"));
-    }
     let policy = spec.restart_policy()?;
     let task =
         state.app_instances(app).find(|row| row.has_failed && !state.is_outdated(row))?.task.as_ref()?;

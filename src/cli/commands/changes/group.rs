@@ -11,6 +11,7 @@ use crate::apps::{AppWithSummary, is_in_group};
 use crate::client::http::{MasterClient, get, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::Accepted;
+use crate::commands::ps::outdated_footer;
 use crate::compose::SECRETS_GROUP;
 use crate::follow::accepted::{locked, started_changes};
 use crate::follow::{Change, ChangeKind};
@@ -21,6 +22,7 @@ use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::DeployResponse;
 use platformd_core::api_types::secrets::SecretList;
+use platformd_core::api_types::status::ProblemCode;
 use platformd_core::domain::AppId;
 
 /// Maximum number of apps or secrets that a message names.
@@ -82,9 +84,15 @@ pub(super) async fn restart(
             format!("{id} has finished, and does not run again; 'platformd restart {id}' runs it\n")
         })?;
     }
-    let apps: Vec<AppId> = active(group).map(|(id, _)| id.clone()).collect();
+    // It has nothing to restart, and the leader would refuse the whole request.
+    let is_blocked = |it: &AppWithSummary| {
+        it.summary.problem == Some(ProblemCode::UpgradeCancelled) && it.summary.status == AppStatus::Pending
+    };
+    let (blocked, others): (Vec<_>, Vec<_>) = active(group).partition(|(_, it)| is_blocked(it));
+    print(&outdated_footer(blocked.iter().map(|(_, it)| it)))?;
+    let apps: Vec<AppId> = others.into_iter().map(|(id, _)| id.clone()).collect();
     if apps.is_empty() {
-        if !group.apps().all(AppWithSummary::has_finished) {
+        if blocked.is_empty() && !group.apps().all(AppWithSummary::has_finished) {
             print(&format!("{0} is stopped; 'platformd start {0}' starts it\n", group.id))?;
         }
         return Ok(Vec::new());

@@ -93,8 +93,5 @@ fn describe(service: &Service, spec: &RunSpec, image: &ImageDetails) -> Vec<Stri
             "{place}: {name}: its image keeps data in {path}, so upgrades stop the service first. That data is in no backup, and an instance on another agent starts without it; mount a named volume there, or a tmpfs if it need not be kept"
         )
     };
-    let unused = (image.has_health_check && spec.health_checks.is_empty() && !service.has_check_key).then(|| {
-        format!("{place}: {name}: the HEALTHCHECK of its image is not used; to use it, add 'healthcheck: {{interval: 30s}}'")
-    });
-    unmounted.map(unprotected).chain(unused).collect()
+    unmounted.map(unprotected).collect()
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::domain::{AgentId, TaskState};
+use crate::state::ClusterState;
 use crate::state::Command;
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::domain::run_spec::lifecycle::RestartPolicy;
 use crate::domain::{AppId, Completion, InstanceId, TaskState};
+use crate::policy::gate::Gate;
 use crate::testkit::{AppBuilder, TestCluster, an_app};
 
 fn release(version: &str) -> [AppBuilder; 2] {
@@ -162,18 +163,18 @@ fn assert_waits_for_database(task: impl Fn() -> AppBuilder, seconds_max: u64) {
 }
 
 #[test]
-fn migration_waits_for_an_unchanged_database_that_is_starting() {
-    assert_waits_for_database(|| migration(DATABASE), 300);
-}
-
-#[test]
-fn migration_waits_for_a_database_behind_a_pooler() {
-    assert_waits_for_database(|| migration("/shop/pooler"), 300);
-}
-
-#[test]
-fn migration_waits_for_a_database_in_a_group() {
-    assert_waits_for_database(|| migration("/shop/data"), 300);
+fn migration_waits_for_an_unchanged_database_until_it_is_healthy() {
+    for dependency in [DATABASE, "/shop/pooler", "/shop/data"] {
+        for is_upgrade in [false, true] {
+            let (mut cluster, database) = deploy_during_restart(|| migration(dependency), is_upgrade);
+            cluster.advance_time(Duration::from_secs(400));
+            cluster.plan();
+            cluster.place();
+            assert_eq!(live(&cluster, "/shop/task"), [], "{dependency}");
+            cluster.report_health(&database, true);
+            start(&mut cluster, "/shop/task");
+        }
+    }
 }
 
 #[test]
@@ -191,11 +192,13 @@ fn app_with_unlimited_retries_does_not_wait_for_an_unchanged_database() {
 #[test]
 fn names_the_awaited_database_unless_it_may_be_in_another_scope() {
     let task = AppId::parse("/shop/task").unwrap();
-    for (dependency, name) in [(DATABASE, DATABASE), ("/shop/pooler", "an indirect dependency")] {
+    for (dependency, name) in [(DATABASE, DATABASE), ("/shop/pooler", "an app in another group")] {
         let (mut cluster, database) = deploy_during_restart(|| migration(dependency), true);
-        let text = cluster.state.describe_awaited_dependency(&task, cluster.now()).unwrap();
+        let describe =
+            |it: &TestCluster| Gate::new(&it.state, it.now()).verdict(&task).describe(&it.state, &task);
+        let text = describe(&cluster).unwrap();
         assert!(text.starts_with(&format!("waits for {name}, which")), "{text}");
         cluster.report_health(&database, true);
-        assert_eq!(cluster.state.describe_awaited_dependency(&task, cluster.now()), None);
+        assert_eq!(describe(&cluster), None);
     }
 }

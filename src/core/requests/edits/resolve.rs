@@ -86,8 +86,14 @@ impl Resolver<'_> {
         let Self { state, edits, version, .. } = *self;
         let Some((spec, source)) = target(state, app, edit)? else {
             let expected = version_of(state, app);
-            let removal =
-                AppChange { app: app.clone(), expected, content: None, same_as: None, images: None };
+            let removal = AppChange {
+                app: app.clone(),
+                expected,
+                content: None,
+                same_as: None,
+                images: None,
+                order: None,
+            };
             return Ok(ResolvedApp { change: Some(removal), ..ResolvedApp::default() });
         };
         self.definition_check.check(app, &spec)?;
@@ -186,7 +192,7 @@ impl Resolver<'_> {
         let base = base.and_then(|version| self.state.versions.get(&(app.clone(), version)));
         self.data_defaults.add(app, base.map(|it| &it.spec), spec);
         if self.state.level() < Level::V0_5 {
-            if spec.lifecycle.stays_on_agent {
+            if spec.lifecycle.stays_on_agent || spec.upgrade.options.ignore_image_check.is_some() {
                 return Err(RequestError::NeedsLevel(Level::V0_5));
             }
             // The option itself has the same effect, and all masters know it.

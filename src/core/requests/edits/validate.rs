@@ -8,18 +8,12 @@ use crate::domain::group::enclosing_groups;
 use crate::domain::{Access, AppId, RunSpec, Violation, validate};
 use crate::planner::TargetApp;
 use crate::requests::groups::Edits;
-use crate::requests::{RequestError, hosts, passwords, project_addresses, projects, stopped_migrations};
+use crate::requests::{RequestError, hosts, passwords, project_addresses, projects};
 use crate::state::{ClusterState, GroupChanges};
 
 /// Maximum number of distinct new regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
 /// other changes.
 const PATTERNS_MAX: usize = 256;
-
-/// What the checks have noticed without refusing it.
-pub(super) struct Findings {
-    pub(super) stopped_migrations: Warnings,
-    pub(super) earlier_volumes: Warnings,
-}
 
 pub(super) fn definition(
     state: &ClusterState,
@@ -35,13 +29,13 @@ pub(super) fn definition(
     if violations.is_empty() { Ok(()) } else { Err(invalid(app, violations, edits)) }
 }
 
+/// Returns the warnings about earlier volumes.
 pub(super) fn draft(
     access: &Access,
     state: &ClusterState,
     edits: &Edits,
     Draft { targets, changes }: &Draft,
-) -> Result<Findings, RequestError> {
-    let stopped_migrations = stopped_migrations::check(access, state, &edits.apps, changes)?;
+) -> Result<Warnings, RequestError> {
     let earlier_volumes = projects::check_volumes(state, changes)?;
     projects::check_ports(access, state, changes)?;
     check_paths(state, targets, &edits.groups)?;
@@ -50,7 +44,7 @@ pub(super) fn draft(
     if let Some((app, violation)) = passwords::missing_secret(state, changes) {
         return Err(invalid(app, vec![violation], edits));
     }
-    Ok(Findings { stopped_migrations, earlier_volumes })
+    Ok(earlier_volumes)
 }
 
 /// Prefixes the path of each violation with the app's place in the request, or with its id.

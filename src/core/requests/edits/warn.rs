@@ -1,29 +1,17 @@
 //! Collects the warnings about a request that is accepted.
 
 use super::Warnings;
-use super::validate::Findings;
-use crate::domain::{Access, AppId, AppVersion, RunSpec, VolumeStatus};
+use crate::domain::{AppId, AppVersion, RunSpec, VolumeStatus};
 use crate::planner::replaces_instances;
 use crate::requests::groups::Edits;
-use crate::requests::{rollbacks, stopped_migrations};
+use crate::requests::rollbacks;
 use crate::scheduler::successor_obstacle;
 use crate::state::{AppChange, ClusterState};
 
 /// `changes` must still have the removals that a release leaves to its last steps.
-pub(super) fn about_changes(
-    access: &Access,
-    state: &ClusterState,
-    edits: &Edits,
-    changes: &[AppChange],
-    findings: Findings,
-) -> Warnings {
-    let mut warnings = findings.stopped_migrations;
-    if !edits.make_rollback() {
-        warnings.extend(stopped_migrations::stopped_dependencies(access, state, changes));
-    }
-    warnings.extend(rollbacks::older_migrations(state, edits, changes));
+pub(super) fn about_changes(state: &ClusterState, edits: &Edits, changes: &[AppChange]) -> Warnings {
+    let mut warnings = rollbacks::older_migrations(state, changes);
     warnings.extend(rollbacks::older_writers(state, edits, changes));
-    warnings.extend(findings.earlier_volumes);
     warnings.extend(waiting_upgrades(state, changes));
     warnings
 }

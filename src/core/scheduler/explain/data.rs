@@ -134,11 +134,6 @@ pub fn staying_note(state: &ClusterState, app: &AppId) -> Option<String> {
 /// The notes in the explanation of an app.
 pub(super) fn notes(state: &ClusterState, app: &AppId, now: Timestamp) -> Vec<String> {
     let mut notes = Vec::new();
-    if let Some((owner, awaited)) = state.recoveries.held_apps.get(app).zip(state.awaited_app(app)) {
-        notes.push(format!(
-            "The data of {owner} has changed, so its apps start in order. This one waits for {awaited}."
-        ));
-    }
     notes.extend(staying_note(state, app).map(|note| format!("The app has data, so {note}.")));
     let obstacle = state.app_instances(app).find_map(|row| super::stop_obstacle(state, row));
     notes.extend(obstacle.map(|why| format!("The upgrade waits, and {why}.")));

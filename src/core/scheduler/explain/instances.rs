@@ -1,7 +1,8 @@
 //! Counts an app's instances by state, and reports why they are delayed or do not serve.
 
 use super::{PLACED_MAX, pluralize};
-use crate::domain::{AppId, Goal, Step, TaskState, Timestamp, UnreachableStrategy, group_role};
+use crate::domain::{AppId, AppVersion, Goal, Step, TaskState, Timestamp, UnreachableStrategy, group_role};
+use crate::policy::gate::Gate;
 use crate::scheduler::launch_queue::count_pending;
 use crate::state::{BrakeCause, ClusterState, InstanceRow, TaskRow};
 
@@ -59,13 +60,23 @@ impl InstanceCounts {
         let reachable = || live.iter().filter(|row| is_reachable(row));
         let running = reachable().filter(|row| has_started(row)).count();
         let pending = count_pending(state, app);
+        let desired = state.current(app).map_or(0, |app_version| app_version.spec.instances);
         let rows = state.app_instances(app);
-        let finished =
+        let mut finished =
             rows.filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row)).count();
-        let to_repeat = if state.is_held_migration(app) { finished } else { 0 };
+        let gate = Gate::new(state, now);
+        let is_migration = state.current(app).is_some_and(AppVersion::is_migration);
+        // A migration has instances only for its latest run, which may have been on other data.
+        if is_migration && live.is_empty() {
+            finished = if gate.has_finished(app) { desired as usize } else { 0 };
+        }
+        let is_held = (is_migration || !gate.verdict(app).is_open())
+            && !state.app_instances(app).any(|row| row.has_failed);
+        let without_instance =
+            if is_held { (desired as usize).saturating_sub(live.len() + finished) } else { 0 };
         Self {
-            desired: state.current(app).map_or(0, |app_version| app_version.spec.instances),
-            pending: pending.missing + to_repeat,
+            desired,
+            pending: pending.missing.max(without_instance),
             replacements: pending.replacements,
             running,
             starting: reachable().count().saturating_sub(running),
@@ -77,7 +88,7 @@ impl InstanceCounts {
                 .count(),
             below_min_ready: reachable().filter(|row| is_below_min_ready(state, row, now)).count(),
             unknown: unknown_tasks(state, app),
-            finished: finished - to_repeat,
+            finished,
         }
     }
 }
@@ -117,15 +128,15 @@ fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterato
 }
 
 pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], now: Timestamp) -> Vec<String> {
+    let gate = Gate::new(state, now);
     let notes = [
         brake_note(state, app),
         not_in_restored_state(state, app),
         paused(state, app),
         earlier_step(state, app),
         state.describe_awaited_dependency(app, now).map(|text| format!("The app {text}.")),
-        state.describe_awaited_migration(app).map(|text| format!("Its deployment has ended, and {text}.")),
-        failed_run(state, app),
-        skipped_run(state, app),
+        gate.may_change(app).describe(state, app).map(|text| format!("The app {text}.")),
+        failed_run(&gate, app),
         relocating_instances(state, live),
         outdated(state, app, live),
         failing_checks(state, live).map(|checks| checks.message),
@@ -140,37 +151,12 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], no
     notes.into_iter().flatten().chain(blocked_tasks(state, live)).collect()
 }
 
-fn failed_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    if state.only_lacks_run(app) {
-        return Some(
-            "A service that it needs has got another directory, on which it has not run. Deploy it again, or roll that service back."
-                .to_owned(),
-        );
-    }
-    state.has_hidden_failed_run(app).then(|| {
-        if !state.is_finished_before_failed_run(app) {
-            return "Its last run failed or was aborted. Check the data that it may have changed. Then deploy it \
-                    again, or start its project if that is stopped. If it must not run, delete it.".to_owned();
-        }
+fn failed_run(gate: &Gate<'_>, app: &AppId) -> Option<String> {
+    let is_running = gate.state().app_instances(app).any(InstanceRow::is_live);
+    (gate.has_failed_last_run(app) && !is_running).then(|| {
         format!(
-            "This version has finished, but a later run failed or was aborted; 'platformd logs {app}' shows its output. Check the \
-             data that it may have changed. Then deploy a corrected version, or run this one again with 'platformd restart {app}'."
-        )
-    })
-}
-
-fn skipped_run(state: &ClusterState, app: &AppId) -> Option<String> {
-    if state.is_migration_withheld(app) && !state.only_lacks_run(app) {
-        return Some(
-            "This version has not run, and the run of an earlier one failed or was aborted. Check the data that it may have \
-             changed. Then deploy it again."
-                .to_owned(),
-        );
-    }
-    state.is_migration_skipped(app).then(|| {
-        format!(
-            "This version has not run, since the deployment was cancelled. Repeat the change to run it, or undo it with \
-             'platformd rollback {app}'."
+            "Its last run failed or was aborted; 'platformd logs {app}' shows its output. Check the data that it may have \
+             changed. Then deploy it again, or delete it if it must not run."
         )
     })
 }
@@ -316,9 +302,11 @@ fn awaits_readiness(task: &TaskRow) -> bool {
 fn failing_readiness_checks(live: &[&InstanceRow]) -> Option<String> {
     let tasks = live.iter().filter(|row| is_reachable(row)).filter_map(|row| row.task.as_ref());
     let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
-    let count = tasks.filter(is_running).filter(|task| awaits_readiness(task)).count();
-    let instances = pluralize(count, "running instance has", "running instances have");
-    (count > 0).then(|| format!("{instances} not passed the readiness check yet."))
+    let waiting: Vec<&TaskRow> = tasks.filter(is_running).filter(|task| awaits_readiness(task)).collect();
+    let instances = pluralize(waiting.len(), "running instance has", "running instances have");
+    let obstacle = waiting.first()?.status.readiness.as_ref().and_then(|it| it.release_obstacle.as_ref());
+    let why = obstacle.map(|obstacle| format!(": {obstacle}")).unwrap_or_default();
+    Some(format!("{instances} not passed the readiness check yet{why}."))
 }
 
 fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {

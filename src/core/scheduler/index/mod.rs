@@ -42,6 +42,7 @@ use super::requirements::{Requirements, only_agent};
 use super::scorer::Scorer;
 use super::{host_paths, project_host, project_volume};
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
+use crate::policy::gate::Gate;
 use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
 
 /// Maximum number of entries (about 10 MiB) that searches keep for the next cycle. Above it, all searches are dropped.
@@ -80,6 +81,7 @@ struct Cycle<'a> {
     max: usize,
     report: CycleReport,
     roles: Roles<'a>,
+    gate: Gate<'a>,
 }
 
 impl Cycle<'_> {
@@ -157,8 +159,15 @@ impl PlacementIndex {
     ) -> CycleReport {
         self.update(state);
         self.agents.exclude(excluded);
-        let mut cycle =
-            Cycle { state, excluded, now, max, report: CycleReport::default(), roles: Roles::new(state) };
+        let mut cycle = Cycle {
+            state,
+            excluded,
+            now,
+            max,
+            report: CycleReport::default(),
+            roles: Roles::new(state),
+            gate: Gate::new(state, now),
+        };
         self.place_returning(state, &mut cycle);
         let queue = std::mem::take(&mut self.queue);
         if cycle.roles.has_quotas() {
@@ -173,6 +182,9 @@ impl PlacementIndex {
         }
         self.queue = queue;
         let mut report = cycle.report;
+        if let Some(at) = cycle.gate.next_check_at() {
+            report.check_at(at);
+        }
         if self.search_entries > SEARCH_ENTRIES_MAX {
             let groups = self.apps.values_mut().flat_map(|app| app.groups.values_mut());
             groups.filter_map(|group| group.demand.as_mut()).for_each(|demand| demand.search = None);
@@ -201,7 +213,10 @@ impl PlacementIndex {
             let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
                 continue;
             };
-            if state.is_moving(id) || state.waits_for_data(app_version, Some(row)) {
+            if state.is_moving(id)
+                || state.waits_for_data(app_version, Some(row))
+                || !cycle.gate.may_launch(row)
+            {
                 report.add_pending(&row.app, 1);
                 continue;
             }
@@ -269,12 +284,9 @@ impl PlacementIndex {
             report.add_pending(id, pending).backing_off_until = Some(until);
             return false;
         }
-        if cycle
-            .state
-            .versions
-            .get(&(id.clone(), version))
-            .is_some_and(|it| cycle.state.waits_for_data(it, None))
-        {
+        let waits_for_data =
+            cycle.state.stored_version(id, version).is_some_and(|it| cycle.state.waits_for_data(it, None));
+        if waits_for_data || !cycle.gate.may_start(id, version).is_open() {
             report.add_pending(id, pending);
             return false;
         }

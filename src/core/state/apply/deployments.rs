@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::instances::{remove_detached, upgrade_pending};
+use super::level7::{awaited_migrations, empty_volumes, held_apps};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{
-    Recorder, awaited_migrations, empty_volumes, is_repeated, last_good, project_volumes, recoveries,
-    releases, replaced_versions, secrets,
-};
+use super::{Recorder, is_repeated, last_good, order, project_volumes, releases, replaced_versions, secrets};
 use crate::domain::{
     ActionKind, AppId, AppVersion, DeploymentId, Level, Plan, SpecChange, SpecVersion, Step,
 };
@@ -52,10 +50,12 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
     state.record_group_version(start.version, changes.clone(), &start.groups);
     releases::forget_deleted(state, &changes);
-    awaited_migrations::record(state, start);
-    empty_volumes::record_returns(state, start);
-    if start.is_rollback {
-        recoveries::hold_for_rollback(state, start);
+    if state.level() == Level::V0_4 {
+        awaited_migrations::record(state, start);
+        empty_volumes::record_returns(state, start);
+        if start.is_rollback {
+            held_apps::hold_for_rollback(state, start);
+        }
     }
     for change in &changes {
         upgrade_pending(state, &change.app);
@@ -154,7 +154,7 @@ fn end(
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
     for app in row.plan.upgraded_apps() {
         if outcome != DeploymentOutcome::Succeeded {
-            recoveries::hold_again(state, app);
+            held_apps::hold_again(state, app);
         }
         let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
         let is_continued = rollout.is_some_and(|it| state.deployments.contains(&it.deployment));
@@ -247,6 +247,7 @@ fn record_change(
 ) -> AppChangeRecord {
     let (app, version) = (change.app.clone(), start.version);
     project_volumes::record_use(state, &app);
+    order::record_version(state, change, version);
     let kind = kind_of(state.current(&app), change.content.as_deref());
     let is_going_back =
         (start.is_rollback || change.same_as.is_some()) && matches!(kind, AppEventKind::Updated);
@@ -319,10 +320,13 @@ fn record_change(
     if is_going_back {
         awaited_migrations::release(state, &app);
     }
-    if let Some(config) = change.same_as.filter(|_| start.is_rollback) {
+    if let Some(config) = change.same_as.filter(|_| start.is_rollback && state.level() < Level::V0_5) {
         awaited_migrations::restore(state, &app, config);
     }
-    if was_migration && !state.current(&app).is_some_and(AppVersion::is_migration) {
+    if state.level() < Level::V0_5
+        && was_migration
+        && !state.current(&app).is_some_and(AppVersion::is_migration)
+    {
         awaited_migrations::release_dependents(state, &app);
     }
     AppChangeRecord { app, before, after }
@@ -383,6 +387,7 @@ fn remove_omitted(state: &mut ClusterState, id: &DeploymentId, record: &mut Reco
         content: None,
         same_as: None,
         images: None,
+        order: None,
     };
     let changes: Vec<AppChange> =
         stopped.filter_map(|action| state.apps.get(&action.app)).map(removal).collect();

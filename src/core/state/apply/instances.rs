@@ -2,7 +2,8 @@
 
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
-use super::{awaited_migrations, empty_volumes, owner};
+use super::level7::awaited_migrations;
+use super::{order, owner};
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{AppId, Completion, Goal, InstanceId, Level, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
@@ -18,7 +19,7 @@ pub(super) fn create(
     let row = state.apps.get(app);
     let found = row.map(|row| row.version);
     let may_be_earlier = || {
-        (state.can_grow_in_canary(app) || state.awaits_migration(app))
+        (state.can_grow_in_canary(app) || state.awaits_migration(app) || order::has_needs(state, app))
             && state.versions.contains(&(app.clone(), version))
     };
     let Some(row) = row.filter(|row| row.version == version || may_be_earlier()) else {
@@ -80,6 +81,9 @@ fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
     let predecessor = state.apps.get(app).and_then(|row| row.rollout.as_ref()?.ended_predecessor);
     let must_end =
         state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required));
+    if must_end && state.level() >= Level::V0_5 {
+        return false; // Its runs say what it has done.
+    }
     (must_end || predecessor == Some(EndedPredecessor::Finished))
         && (state.app_deployments(app).any(|deployment| deployment.is_rollback) || is_cancelled(state, app))
         && state.apps.get(app).is_some_and(|row| {
@@ -176,7 +180,7 @@ pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Re
             remove(state, id, record);
         }
         if let Some(owner) = owner {
-            empty_volumes::record_end(state, &owner);
+            order::record_lost_volume(state, &owner);
         }
     }
 }
@@ -205,11 +209,12 @@ pub(super) fn remove_detached(state: &mut ClusterState, app: &AppId, record: &mu
 }
 
 /// Gives the current version to the pending instances of an app with persistent volumes, since such instances are upgraded
-/// in place, but not before their migrations. Returns whether any instance changed.
+/// in place. If the app needs a migration, the leader does that. Returns whether any instance changed.
 pub(super) fn upgrade_pending(state: &mut ClusterState, app: &AppId) -> bool {
     let Some(version) = state.apps.get(app).map(|row| row.version) else { return false };
     if !state.current(app).is_some_and(|app_version| app_version.spec.is_resident())
         || state.awaits_migration(app)
+        || order::has_needs(state, app)
     {
         return false;
     }

@@ -6,7 +6,7 @@ use crate::state::{AppChangeRecord, ClusterState, DeploymentRow, StartDeployment
 pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecord]) {
     for change in changes {
         // Stopping a migration, or an app that waits for one, does not show that its definition works.
-        let is_stopped_migration = state.level() >= Level::V0_4
+        let is_stopped_migration = state.level() == Level::V0_4
             && !state.is_last_good(&change.app)
             && state.current(&change.app).is_some_and(|it| {
                 let before =
@@ -14,12 +14,21 @@ pub(super) fn record_success(state: &mut ClusterState, changes: &[AppChangeRecor
                 let is_same = before.is_some_and(|before| it.spec.diff(&before.spec) != SpecChange::Replace);
                 it.is_migration() && it.spec.instances == 0 && is_same
             });
-        let is_untried = is_stopped_migration || state.awaits_migration(&change.app);
+        let has_not_run =
+            is_stopped_migration || state.awaits_migration(&change.app) || is_untried(state, change);
         let app = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after);
-        if !is_untried && let Some(app) = app {
+        if !has_not_run && let Some(app) = app {
             app.last_good = change.after;
         }
     }
+}
+
+/// Whether a stopped app has got a definition that is a migration or needs one, and has never run.
+fn is_untried(state: &ClusterState, change: &AppChangeRecord) -> bool {
+    let order = change.after.and_then(|version| state.order.of_version(&change.app, version));
+    order.is_some_and(|order| !order.is_off)
+        && state.current(&change.app).is_some_and(|it| it.spec.instances == 0)
+        && !state.is_last_good(&change.app)
 }
 
 /// A failure of this deployment returns an app to what runs now, even if the deployment of that was cancelled.

@@ -4,20 +4,18 @@
 
 mod agents;
 mod autoscaling;
-mod awaited_migrations;
 mod brake;
 mod clock;
-mod data_moves;
 mod deployments;
 mod drains;
-mod empty_volumes;
 mod failures;
 mod frameworks;
 mod images;
 mod instances;
 mod jobs;
 mod last_good;
-mod migrated_volumes;
+mod level7;
+mod order;
 mod owner;
 mod project_volumes;
 mod recoveries;
@@ -32,7 +30,7 @@ mod volumes;
 use std::sync::Arc;
 
 pub(super) use self::rollouts::begin_step;
-use crate::domain::Timestamp;
+use crate::domain::{Level, Timestamp};
 use crate::state::event::{AgentChange, AgentEvent, InstanceChange, InstanceEvent, TaskLocation};
 use crate::state::{
     AgentRow, ClusterState, Command, Event, InstanceRow, KvResult, LogEntry, Refusal, RequestKey, RequestRow,
@@ -135,7 +133,12 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
                 record.event(Event::ClusterInitialized);
             }
         }
-        Command::RaiseLevel { level } => state.level = state.level.max(*level),
+        Command::RaiseLevel { level } => {
+            if state.level < Level::V0_5 && *level >= Level::V0_5 {
+                level7::convert::convert(state);
+            }
+            state.level = state.level.max(*level);
+        }
         Command::SetAuthority { expected, authority } => state.set_authority(expected.as_deref(), authority),
         Command::OnBehalfOf { user } => record.user = Some(Arc::clone(user)),
         Command::RecordLeader { master, term } => {
@@ -188,6 +191,9 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::SetInstances { app, version, instances } => {
             deployments::set_instances(state, app, *version, *instances, record);
         }
+        Command::SetVersion { app, expected, version, instances } => {
+            order::set_version(state, app, (*expected, *version), instances, record);
+        }
         Command::SetAutoscaling { app, policy } => autoscaling::set_policy(state, app, *policy, record),
         Command::Autoscale { app, version, from, to, cause } => {
             autoscaling::scale(state, app, *version, (*from, *to), *cause, record);
@@ -203,7 +209,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::ReturnToService { instances } => drains::return_to_service(state, instances, record),
         Command::StopTasks { tasks, reason } => tasks::stop(state, tasks, reason, record),
         Command::ReplaceUnhealthy { tasks } => failures::replace_unhealthy(state, tasks, record),
-        Command::LaunchTasks { placements, .. } => tasks::launch(state, placements, record),
+        Command::LaunchTasks { placements, seen_at } => tasks::launch(state, placements, *seen_at, record),
         Command::RecordStatuses { agent, statuses } => tasks::record_statuses(state, agent, statuses, record),
         Command::RecordEvidence { agent, task, evidence } => {
             failures::record_evidence(state, agent, task, evidence);
@@ -330,6 +336,7 @@ fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
         state.requests.remove(&key);
     }
     deployments::drop_unused_versions(state);
+    order::collect_garbage(state);
     images::drop_unused(state);
     state.drop_unused_secret_values();
     state.kv.collect_garbage(state.now);

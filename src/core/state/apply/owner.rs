@@ -2,7 +2,8 @@
 
 use std::num::NonZeroU16;
 
-use super::{Recorder, awaited_migrations, empty_volumes, frameworks, jobs, replaced_versions, tasks};
+use super::level7::{awaited_migrations, empty_volumes};
+use super::{Recorder, frameworks, jobs, order, replaced_versions, tasks};
 use crate::domain::{AppId, AppVersion, Goal, InstanceId, Level, Owner, RunSpec, TaskState};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -35,7 +36,8 @@ pub(super) fn record_task_end(
                 app.moves.new_volume.take_if(|_| !app.has_unmigrated_data);
             }
             super::rollouts::record_progress(state, &row.app);
-            if state.current(&row.app).is_some_and(AppVersion::is_migration) {
+            order::record_end(state, &row.id);
+            if state.level() < Level::V0_5 && state.current(&row.app).is_some_and(AppVersion::is_migration) {
                 record_last_run(state, row);
                 empty_volumes::record_success(state, &row.app);
                 replaced_versions::record_run(state, &row.app);
@@ -47,6 +49,7 @@ pub(super) fn record_task_end(
             tasks::record_end_in_app(state, row, task);
             record_failed_run(state, row, task);
             apply_restart_policy(state, row, task);
+            order::record_end(state, &row.id);
             is_desired
         }
         Owner::Run(_) => is_desired && jobs::record_task_end(state, row, record),
@@ -70,7 +73,8 @@ fn record_failed_run(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow
     if !has_run || !is_migration || state.level() < Level::V0_4 {
         return;
     }
-    if !is_superseded(state, row, task)
+    if state.level() == Level::V0_4
+        && !is_superseded(state, row, task)
         && let Some(app) = state.apps.get_mut(&row.app)
     {
         app.has_failed_run = true;

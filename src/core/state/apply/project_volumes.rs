@@ -1,7 +1,7 @@
 //! Gives projects their volumes, and takes them away.
 
 use super::volumes::{is_free, update};
-use super::{Recorder, empty_volumes};
+use super::{Recorder, order};
 use crate::domain::{AgentId, AppId, InstanceId, fingerprint};
 use crate::state::{ClusterState, InstanceRow, ProjectVolume, Refusal};
 
@@ -70,7 +70,7 @@ pub(super) fn set(
 pub(super) fn release(state: &mut ClusterState, agent: &AgentId, volume: &InstanceId) {
     if let Some(project) = state.project_of_volume(agent, volume) {
         state.project_volumes.remove(&project);
-        empty_volumes::record_end(state, &project);
+        order::record_lost_volume(state, &project);
     }
 }
 
@@ -86,6 +86,6 @@ pub(super) fn forget_deleted(
     };
     for project in gone.map(|(project, _)| project).filter(is_unused).cloned().collect::<Vec<AppId>>() {
         state.project_volumes.remove(&project);
-        empty_volumes::record_end(state, &project);
+        order::record_lost_volume(state, &project);
     }
 }

@@ -1,14 +1,10 @@
 //! Applies the steps of a recovery, and records lost volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::{Recorder, empty_volumes, instances, project_volumes, tasks, volume_moves, volumes};
-use crate::domain::{
-    AgentId, AppId, AppVersion, Goal, InstanceId, TaskId, TaskState, TaskStatus, fingerprint,
-};
+use super::level7::held_apps;
+use super::{Recorder, order, project_volumes, tasks, volume_moves, volumes};
+use crate::domain::{AgentId, AppId, InstanceId, Level, TaskId, TaskState, TaskStatus};
 use crate::state::{
-    ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase,
-    Refusal, StartDeployment,
+    ClusterState, InstanceRow, LostVolume, PersistentVolume, Recovery, RecoveryChange, RecoveryPhase, Refusal,
 };
 
 /// Maximum number of ended recoveries that are kept.
@@ -48,7 +44,7 @@ pub(super) fn apply(state: &mut ClusterState, change: &RecoveryChange, record: &
                 let oldest =
                     state.lost_volumes(&owner).min_by_key(|row| row.at).map(|row| row.volume.clone());
                 forget_losses(state, oldest.as_slice());
-                hold_apps(state, &owner);
+                record_new_data(state, &owner);
             }
         }
         RecoveryChange::RecordLoss(volumes) => {
@@ -66,7 +62,7 @@ pub(super) fn apply(state: &mut ClusterState, change: &RecoveryChange, record: &
         RecoveryChange::ForgetLoss(volumes) => forget_losses(state, volumes),
         RecoveryChange::Release(apps) => {
             for app in apps {
-                release(state, app, record);
+                held_apps::release(state, app, record);
             }
         }
     }
@@ -134,7 +130,7 @@ fn switch(state: &mut ClusterState, row: Recovery, record: &mut Recorder) {
         state.volume_backups.inherit(old, &row.volume, state.now);
     }
     forget_losses(state, &lost);
-    hold_apps(state, &row.owner);
+    record_new_data(state, &row.owner);
     if row.backup.is_some() {
         // Their connections and caches are of the replaced data, and the schema may be too old for them.
         let apps = state.apps_to_restart(&row.owner);
@@ -187,8 +183,8 @@ fn end(state: &mut ClusterState, row: Recovery, phase: RecoveryPhase) {
 fn record_loss(state: &mut ClusterState, agent: &AgentId, volume: &InstanceId) {
     let Some(owner) = volume.parse_app().filter(|_| !state.recoveries.lost.contains(volume)) else { return };
     // An empty database needs its migrations, too.
-    if state.migrations_on_volume(&owner).next().is_some() {
-        hold_apps(state, &owner);
+    if state.level() >= Level::V0_5 || state.migrations_on_volume(&owner).next().is_some() {
+        record_new_data(state, &owner);
     }
     let (hostname, backup) = (state.agent_name(agent).to_owned(), state.newest_backup(volume).cloned());
     let row =
@@ -202,84 +198,11 @@ fn forget_losses(state: &mut ClusterState, volumes: &[InstanceId]) {
     }
 }
 
-pub(super) fn hold_apps(state: &mut ClusterState, owner: &AppId) {
-    let in_group = state.apps_to_restart(owner).into_iter().map(|it| &it.app);
-    let apps: BTreeSet<AppId> = in_group.chain(state.migrations_on_volume(owner)).cloned().collect();
-    for app in apps {
-        end_backoff(state, &app);
-        if state.current(&app).is_some_and(AppVersion::is_migration)
-            && let Some(row) = state.apps.get_mut(&app)
-        {
-            row.has_unmigrated_data = true;
-            row.moves.left.clear();
-            row.moves.new_volume = Some(owner.clone());
-        }
-        state.recoveries.held_apps.insert(app, owner.clone());
-    }
-    end_backoff(state, owner);
-    if state.apps_of_volume(owner).iter().any(|it| !it.is_migration()) {
-        empty_volumes::forget(state, owner);
-    }
-}
-
-/// Holds a migration again whose upgrade ends early. It may be left with the instance that has finished on the replaced data.
-pub(super) fn hold_again(state: &mut ClusterState, app: &AppId) {
-    if let Some(owner) = state.apps.get(app).and_then(|row| row.moves.new_volume.clone())
-        && state.app_instances(app).any(|row| row.is_finished)
-    {
-        state.recoveries.held_apps.insert(app.clone(), owner);
-    }
-}
-
-/// A rollback has only one step, since its migrations normally do not run. On a new volume they do, and need an order.
-pub(super) fn hold_for_rollback(state: &mut ClusterState, rollback: &StartDeployment) {
-    let is_run = |row: &InstanceRow| (row.is_live() || row.has_failed) && !state.is_outdated(row);
-    let mut held: BTreeMap<AppId, AppId> = BTreeMap::new();
-    for app in rollback.changes.iter().map(|change| &change.app) {
-        if let Some(owner) = state.apps.get(app).and_then(|row| row.moves.new_volume.clone())
-            && state.current(app).is_some_and(|it| it.is_migration() && it.spec.instances > 0)
-            && !state.app_instances(app).any(is_run)
-        {
-            held.insert(app.clone(), owner);
-        }
-    }
-    for owner in held.values().cloned().collect::<BTreeSet<AppId>>() {
-        let services = state.apps_to_restart(&owner).into_iter().filter(|it| !it.is_migration());
-        let changed = services.filter(|it| rollback.changes.iter().any(|change| change.app == it.app));
-        held.extend(changed.map(|it| (it.app.clone(), owner.clone())));
-    }
-    for (app, owner) in held {
-        state.recoveries.held_apps.insert(app, owner);
-    }
-}
-
-/// Failures without the data say nothing about the next start.
-fn end_backoff(state: &mut ClusterState, app: &AppId) {
-    if let Some(row) = state.apps.get_mut(app) {
-        (row.delay, row.old_delay) = (None, None);
-    }
-}
-
-fn release(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
-    let is_migration = state.current(app).is_some_and(AppVersion::is_migration);
-    if state.recoveries.held_apps.remove(app).is_none() {
-        return;
-    }
-    // The time in the hold is no sign that an instance lacks room.
-    let pending = state.app_instances(app).filter(|row| row.is_pending());
-    for id in pending.map(|row| row.id.clone()).collect::<Vec<_>>() {
-        if let Some(row) = state.instances.get_mut(&id) {
-            row.pending_since = state.now;
-        }
-    }
-    let ended = state.app_instances(app).filter(|row| {
-        is_migration && (row.is_finished || row.has_failed) && row.is_counted() && !state.awaits_upgrade(row)
-    });
-    // A new instance has all its attempts.
-    for (id, version) in ended.map(|row| (row.id.clone(), row.version)).collect::<Vec<_>>() {
-        let seed = format!("{id} {} {}", state.epoch, state.index);
-        let uuid = uuid::Uuid::from_u64_pair(fingerprint(seed), fingerprint(id.as_str()));
-        instances::set_goal(state, &[id], Goal::Decommissioned, "its data was replaced", true, record);
-        instances::insert_pending(state, app, version, &InstanceId::new_id(app, uuid), record);
+/// Records that an app or a project has other data than before.
+fn record_new_data(state: &mut ClusterState, owner: &AppId) {
+    if state.level() >= Level::V0_5 {
+        order::raise_generation(state, owner);
+    } else {
+        held_apps::hold_apps(state, owner);
     }
 }

@@ -11,6 +11,12 @@ pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
     for change in &start.changes {
         let app = &change.app;
         let Some(version) = state.apps.get(app).map(|row| row.version) else { continue };
+        if state.level() >= Level::V0_5 {
+            if state.is_last_good(app) {
+                state.replaced_versions.insert((app.clone(), version), ReplacedVersion::Worked);
+            }
+            continue;
+        }
         let is_unfinished = state.is_unfinished_migration(app);
         if state.is_last_good(app) && !is_unfinished {
             // It has done without the version of the migration that it first waited for, as after a repair of that alone.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::Recorder;
 use super::deployments::record_deployment;
 use super::drains::return_to_service;
-use super::{Recorder, awaited_migrations};
+use super::level7::awaited_migrations;
 use crate::domain::run_spec::lifecycle::EndedPredecessor;
 use crate::domain::{
     ActionKind, AppId, DeploymentId, ErrorRate, Goal, InstanceId, Level, Pause, Rollout, RolloutPhase,

@@ -5,7 +5,7 @@ use super::drains::{drain_before_stop, request_stop};
 use super::failures;
 use super::instances::{remove, upgrade_pending};
 use super::rollouts::record_progress;
-use super::{last_good, owner, project_volumes};
+use super::{last_good, order, owner, project_volumes};
 use crate::domain::{
     AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, Level, SpecVersion, TaskId, TaskState,
     TaskStatus, Timestamp,
@@ -16,10 +16,20 @@ use crate::state::{
     TaskRow,
 };
 
-pub(super) fn launch(state: &mut ClusterState, placements: &[Placement], record: &mut Recorder) {
+pub(super) fn launch(
+    state: &mut ClusterState,
+    placements: &[Placement],
+    seen_at: u64,
+    record: &mut Recorder,
+) {
     for placement in placements {
-        if let Err(refusal) = launch_one(state, placement, record) {
+        let Placement { agent, instance, .. } = placement;
+        if order::is_stale(state, instance, seen_at) {
+            record.refuse(Refusal::OfferStale { agent: agent.clone(), instance: instance.clone() });
+        } else if let Err(refusal) = launch_one(state, placement, record) {
             record.refuse(refusal);
+        } else {
+            order::record_launch(state, instance);
         }
     }
 }
@@ -190,8 +200,9 @@ fn record_status(
     let (app, version) = (row.app.clone(), row.version);
     // Before the new version can become the last good one.
     if to == TaskState::Running && from != to {
-        super::data_moves::record_start(state, &instance);
+        super::level7::data_moves::record_start(state, &instance);
     }
+    order::record_status(state, &instance, from, is_first_ready);
     if is_first_ready {
         last_good::keep_ready_writer(state, &app, version);
         record_progress(state, &app);

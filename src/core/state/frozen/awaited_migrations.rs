@@ -9,33 +9,33 @@ use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion};
 use crate::state::{AppRow, ClusterState};
 
 impl ClusterState {
-    pub fn awaited_migrations(&self, app: &AppId) -> impl Iterator<Item = &AppId> {
+    pub(in crate::state) fn awaited_migrations(&self, app: &AppId) -> impl Iterator<Item = &AppId> {
         self.apps.get(app).into_iter().flat_map(|row| row.awaited_migrations.keys())
     }
 
-    pub fn awaits_migration(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn awaits_migration(&self, app: &AppId) -> bool {
         self.awaited_migrations(app).next().is_some()
     }
 
     /// Whether the app's deployment has ended while it waited for a migration.
-    pub fn waits_without_deployment(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn waits_without_deployment(&self, app: &AppId) -> bool {
         self.awaits_migration(app) && self.app_deployments(app).next().is_none()
     }
 
     /// Whether it does, and should have instances.
-    pub fn is_held_by_migration(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn is_held_by_migration(&self, app: &AppId) -> bool {
         self.waits_without_deployment(app)
             && self.current(app).is_some_and(|current| current.spec.instances > 0)
     }
 
     /// Whether a deployment has work left to give the app's instances its current definition.
-    pub fn has_unfinished_upgrade(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn has_unfinished_upgrade(&self, app: &AppId) -> bool {
         self.has_outdated_instances(app) || self.is_held_by_migration(app)
     }
 
     /// The version that an instance gets if it starts outside of a deployment. While the app waits for a migration, that is the
     /// one that it runs or ran. `None` then if it was new or stopped, and for an app that ends, which would repeat its work.
-    pub fn startable_version(&self, app: &AppId) -> Option<SpecVersion> {
+    pub(in crate::state) fn startable_version(&self, app: &AppId) -> Option<SpecVersion> {
         let row = self.apps.get(app)?;
         if row.awaited_migrations.is_empty() {
             return Some(row.version);
@@ -47,7 +47,7 @@ impl ClusterState {
     }
 
     /// The migrations that `spec` needs, also through other apps. None if it has worked before.
-    pub fn needed_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
+    pub(in crate::state) fn needed_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         if self.apps.get(app).is_some_and(|row| self.has_worked(row, spec)) {
             return Vec::new();
         }
@@ -55,7 +55,7 @@ impl ClusterState {
     }
 
     /// The migrations that `spec` depends on, also through other apps.
-    pub fn migrations_before(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
+    pub(in crate::state) fn migrations_before(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         let (mut needed, mut visited): (BTreeSet<&AppId>, BTreeSet<(&String, bool)>) = Default::default();
         let mut next = vec![(app, spec)];
         while let Some((dependent, spec)) = next.pop() {
@@ -75,7 +75,7 @@ impl ClusterState {
     }
 
     /// Those of [`Self::needed_migrations`] that have not succeeded.
-    pub fn missing_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
+    pub(in crate::state) fn missing_migrations(&self, app: &AppId, spec: &RunSpec) -> Vec<&AppVersion> {
         let is_missing = |it: &&AppVersion| {
             // Stopping a migration does not do its work.
             let is_awaited = self.awaited_migrations(app).any(|awaited| *awaited == it.app);
@@ -97,7 +97,7 @@ impl ClusterState {
     }
 
     /// Whether a migration has gone back since `app` got its definition. Its run then says nothing about that definition.
-    pub fn is_migration_behind(&self, migration: &AppId, app: &AppId) -> bool {
+    pub(in crate::state) fn is_migration_behind(&self, migration: &AppId, app: &AppId) -> bool {
         let Some((current, dependent)) = self.current(migration).zip(self.current(app)) else { return false };
         // An update of a stopped app does not change what it waits for.
         let awaited = self.apps.get(app).and_then(|row| row.awaited_migrations.get(migration).copied());

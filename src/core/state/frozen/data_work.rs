@@ -15,7 +15,7 @@ impl ClusterState {
     }
 
     /// Whether the latest run of a migration has failed, was aborted or was on other directories, and none follows.
-    pub fn has_failed_last_run(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn has_failed_last_run(&self, app: &AppId) -> bool {
         (self.apps.get(app).is_some_and(|row| row.has_failed_run) || self.has_unmigrated_directory(app))
             && self.current(app).is_some_and(AppVersion::is_migration)
             && !self.app_instances(app).any(|row| row.is_live() || row.is_pending())
@@ -36,13 +36,13 @@ impl ClusterState {
     }
 
     /// Whether the app is a migration with a live task, which may be that of a replaced configuration.
-    pub fn has_live_run(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn has_live_run(&self, app: &AppId) -> bool {
         self.current(app).is_some_and(AppVersion::is_migration)
             && self.app_instances(app).any(InstanceRow::is_live)
     }
 
     /// Whether a rollback has given the app its version. A rollback may also wait for a migration that it does not change.
-    pub(crate) fn is_restored(&self, app: &AppRow) -> bool {
+    pub(in crate::state) fn is_restored(&self, app: &AppRow) -> bool {
         app.deployment.as_ref().and_then(|id| self.find_deployment(id)).is_some_and(|it| it.is_rollback)
     }
 

@@ -27,7 +27,7 @@ impl ClusterState {
         found
     }
 
-    pub(in crate::state) fn dependency_ids<'a>(
+    pub(crate) fn dependency_ids<'a>(
         &'a self,
         app: &'a AppId,
         spec: &'a RunSpec,
@@ -37,7 +37,7 @@ impl ClusterState {
     }
 
     /// The app with this id, or those of the group.
-    pub(in crate::state) fn apps_named_by<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a AppId> {
+    pub(crate) fn apps_named_by<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a AppId> {
         self.apps.key(id).into_iter().chain(self.apps_in_group(id))
     }
 }

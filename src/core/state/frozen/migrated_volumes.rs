@@ -17,7 +17,7 @@ impl AppVersion {
 
 impl ClusterState {
     /// Each migration whose volume is gone, with the owner of that volume, if one of the changes lets a service need it again.
-    pub fn migrations_on_new_volumes(&self, changes: &[AppChange]) -> Vec<(&AppId, &AppId)> {
+    pub(in crate::state) fn migrations_on_new_volumes(&self, changes: &[AppChange]) -> Vec<(&AppId, &AppId)> {
         let services = changes.iter().filter_map(|it| it.content.as_deref()).filter(|it| !it.is_migration());
         let owners: BTreeSet<AppId> = services.filter_map(AppVersion::volume_owner).collect();
         // Most deployments end here, without a scan of all apps.

@@ -7,7 +7,7 @@ use crate::domain::{AppId, AppVersion, SpecChange, SpecVersion};
 use crate::state::{ClusterState, ReplacedVersion};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MigrationResult {
+pub(in crate::state) enum MigrationResult {
     Succeeded,
     /// It has failed or was stopped, or its first run has yet to end.
     Unfinished,
@@ -17,7 +17,11 @@ pub enum MigrationResult {
 
 impl ClusterState {
     /// `None` unless this version of the app is a migration.
-    pub fn migration_result(&self, app: &AppId, version: SpecVersion) -> Option<MigrationResult> {
+    pub(in crate::state) fn migration_result(
+        &self,
+        app: &AppId,
+        version: SpecVersion,
+    ) -> Option<MigrationResult> {
         let stored = self.versions.get(&(app.clone(), version)).filter(|it| it.is_migration())?;
         if self.is_known_as_unfinished(app, version) {
             return Some(MigrationResult::Unfinished);
@@ -69,12 +73,12 @@ impl ClusterState {
     }
 
     /// Whether this version of an app is a migration that has not succeeded.
-    pub fn lacks_successful_run(&self, app: &AppId, version: SpecVersion) -> bool {
+    pub(in crate::state) fn lacks_successful_run(&self, app: &AppId, version: SpecVersion) -> bool {
         self.migration_result(app, version).is_some_and(|result| result != MigrationResult::Succeeded)
     }
 
     /// Whether the app is a migration whose current definition has not succeeded, and is not turned off.
-    pub fn is_unfinished_migration(&self, app: &AppId) -> bool {
+    pub(in crate::state) fn is_unfinished_migration(&self, app: &AppId) -> bool {
         let result = self.apps.get(app).and_then(|row| self.migration_result(app, row.version));
         result == Some(MigrationResult::Unfinished)
     }

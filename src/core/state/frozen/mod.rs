@@ -15,6 +15,6 @@ mod replaced_versions;
 mod restarts;
 mod serving;
 
-pub use migration_runs::MigrationResult;
+pub(super) use migration_runs::MigrationResult;
 pub use moved_data::{DataMoves, replacing_directories};
 pub use replaced_versions::ReplacedVersion;

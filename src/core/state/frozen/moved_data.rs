@@ -38,7 +38,7 @@ pub fn replacing_directories<'a>(old: &BTreeSet<&str>, new: &BTreeSet<&'a str>) 
 
 impl ClusterState {
     /// The directories with which a service has last started, or else those of a deleted one with its id.
-    pub fn started_directories(&self, app: &AppId) -> Option<BTreeSet<&str>> {
+    pub(in crate::state) fn started_directories(&self, app: &AppId) -> Option<BTreeSet<&str>> {
         let row = self.apps.get(app);
         if let Some(row) = row.filter(|row| !row.directories.is_empty()) {
             return Some(row.directories.iter().map(String::as_str).collect());
@@ -52,7 +52,7 @@ impl ClusterState {
     }
 
     /// Whether the app is a migration that needs `service`, also through other apps. That need not exist yet.
-    pub fn is_migration_of(&self, app: &AppId, service: &AppId) -> bool {
+    pub(in crate::state) fn is_migration_of(&self, app: &AppId, service: &AppId) -> bool {
         let names_service =
             |it: &AppId| self.current(it).is_some_and(|it| it.spec.dependencies.contains(service.as_str()));
         self.current(app).is_some_and(AppVersion::is_migration)
@@ -61,7 +61,7 @@ impl ClusterState {
     }
 
     /// Whether a directory that a service has left has had the migration's current definition, or a later one.
-    pub fn was_left_migrated(&self, migration: &AppId, directory: &str) -> bool {
+    pub(in crate::state) fn was_left_migrated(&self, migration: &AppId, directory: &str) -> bool {
         let version = self.apps.get(migration).and_then(|row| row.moves.left.get(directory));
         let run = version.and_then(|version| self.versions.get(&(migration.clone(), *version)));
         run.zip(self.current(migration))
@@ -69,7 +69,7 @@ impl ClusterState {
     }
 
     /// Whether a migration has yet to run on a new directory of a service, and no deployment is about to run it.
-    pub fn has_unmigrated_directory(&self, migration: &AppId) -> bool {
+    pub(in crate::state) fn has_unmigrated_directory(&self, migration: &AppId) -> bool {
         self.apps.get(migration).is_some_and(|row| !row.moves.unmigrated.is_empty())
             && self.current(migration).is_some_and(|it| it.is_migration() && it.spec.instances > 0)
             && self.app_deployments(migration).all(|deployment| deployment.is_rollback)

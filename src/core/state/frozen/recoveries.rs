@@ -67,7 +67,7 @@ impl ClusterState {
 
     /// Whether a deployment is about to replace the instance. After a cancelled one, an outdated migration stays, and must
     /// itself run again.
-    pub(crate) fn awaits_upgrade(&self, row: &InstanceRow) -> bool {
+    pub(in crate::state) fn awaits_upgrade(&self, row: &InstanceRow) -> bool {
         self.is_outdated(row) && self.app_deployments(&row.app).next().is_some()
     }
 

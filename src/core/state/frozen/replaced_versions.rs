@@ -19,13 +19,17 @@ pub enum ReplacedVersion {
 }
 
 impl ClusterState {
-    pub fn replaced_version(&self, app: &AppId, version: SpecVersion) -> Option<&ReplacedVersion> {
+    pub(crate) fn replaced_version(&self, app: &AppId, version: SpecVersion) -> Option<&ReplacedVersion> {
         self.replaced_versions.get(&(app.clone(), version)).map(|row| &**row)
     }
 
     /// The migrations that this version of an app has waited for, and whose version of that time has still not succeeded. A later
     /// one does not count, since it may have dropped the work that failed.
-    pub fn lacked_migrations(&self, app: &AppId, version: SpecVersion) -> BTreeMap<AppId, SpecVersion> {
+    pub(in crate::state) fn lacked_migrations(
+        &self,
+        app: &AppId,
+        version: SpecVersion,
+    ) -> BTreeMap<AppId, SpecVersion> {
         if let Some(row) = self.apps.get(app).filter(|row| row.version == version) {
             let needed = |(migration, since): (&AppId, &SpecVersion)| {
                 let stored = self.app_versions(migration).map(|(version, _)| version);

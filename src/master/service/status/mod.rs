@@ -30,8 +30,6 @@ pub use self::stored_images::LackingBlobs;
 use super::app_health::health_from_tallies;
 use super::{AppHealth, InstanceTallies};
 use platformd_base::store::View;
-use platformd_core::api_types::app_data::AppDataInfo;
-use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
@@ -40,6 +38,7 @@ use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::planner::unready_reason;
+use platformd_core::policy::gate::Gate;
 pub use platformd_core::responses::agents::summarize_hostnames;
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
@@ -240,14 +239,8 @@ fn app_problem(
     let states =
         states.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
     let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
-    let is_run_by_next_deploy = health.status == AppStatus::Failed
-        && (state.current(app).is_some_and(|current| current.spec.max_attempts().is_some())
-            || state.has_unmigrated_directory(app));
-    let failed_run = if state.only_lacks_run(app) {
-        AppDataInfo::LACKS_RUN
-    } else {
-        "its last run failed or was aborted, and may have changed data"
-    };
+    let gate = Gate::new(state, now);
+    let failed_run = "its last run failed or was aborted, and may have changed data";
     let down_since = health.since.filter(|_| health.problem == Some(ProblemCode::AppDown));
     let causes = [
         down_since.map(|at| {
@@ -262,9 +255,8 @@ fn app_problem(
                  or undo it with 'platformd rollback {app}'"
             )
         }),
-        state.describe_awaited_migration(app),
-        (health.failure.is_none() && state.has_failed_last_run(app)).then(|| failed_run.to_owned()),
-        is_run_by_next_deploy.then(|| "it runs again at the next deploy".to_owned()),
+        (health.failure.is_none() && gate.has_failed_last_run(app)).then(|| failed_run.to_owned()),
+        gate.may_change(app).describe(state, app).map(|text| format!("it {text}")),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {
             format!("last failure {} s ago on {}: {}", now.since(it.at).as_secs(), it.hostname, it.message)

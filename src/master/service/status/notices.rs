@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::KnownMaster;
 use crate::keyring::KeyringError;
 use crate::service::{host_statuses, secret_storage, unregistered_agents};
-use platformd_core::api_types::app_data::AppDataInfo;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::secrets::SecretStorage;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
@@ -14,6 +13,7 @@ use platformd_core::domain::{
     AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp, VolumeStatus, format_size,
 };
 use platformd_core::endpoints::{HostProblemCode, Ingresses};
+use platformd_core::policy::gate::Gate;
 use platformd_core::responses::jobs::waiting_for_agent;
 use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
 use platformd_core::state::{
@@ -148,22 +148,13 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
     let notices: Vec<Problem> = state.ended_deployments.values().filter_map(|ended| notice(ended)).collect();
     let mut notices: Vec<Problem> = notices.into_iter().rev().take(NOTICES_MAX).collect();
     // A user's rollback leaves no failed deployment, and the data stays as it is after a day, too.
-    for app in state
-        .apps
-        .values()
-        .filter(|row| row.has_failed_run || !row.moves.unmigrated.is_empty())
-        .map(|row| &row.id)
-    {
+    let gate = Gate::new(state, state.now);
+    for (app, _) in state.order.runs.iter().filter(|(app, _)| gate.has_hidden_failed_run(app)) {
         let subject = Subject::App(app.to_string());
         if notices.len() < NOTICES_MAX
             && notices.iter().all(|notice| notice.subject.as_ref() != Some(&subject))
-            && state.has_hidden_failed_run(app)
         {
-            let message = if state.only_lacks_run(app) {
-                AppDataInfo::LACKS_RUN
-            } else {
-                "its last run failed or was aborted; check the data that it may have changed before the next deploy"
-            };
+            let message = "its last run failed or was aborted; check the data that it may have changed before the next deploy";
             notices.push(Problem::new(ProblemCode::UpgradeRolledBack, subject, message.to_owned()));
         }
     }

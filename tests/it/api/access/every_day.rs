@@ -102,8 +102,7 @@ async fn running_migration_is_named_only_within_the_scope() {
     let migration = with(container("/shop/migrate"), "/completion", json!("required"));
     ann.run(with(migration, "/dependencies", json!(["/shop/data/db"]))).await;
     let deployer = ann.client("data", "deployer", Some("/shop/data")).await;
-    let refusal =
-        deployer.put("/v2/apps/shop/data/db", json!({"instances": 0})).await.expect_status(422).text;
+    let refusal = deployer.delete("/v2/apps/shop/data/db/tasks").await.expect_status(422).text;
     assert!(
         refusal.contains("the migration of another group") && !refusal.contains("/shop/migrate"),
         "{refusal}"

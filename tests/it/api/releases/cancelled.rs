@@ -3,7 +3,7 @@
 use super::lifecycle::{NEW_SERVICE, migrating_shop};
 use super::*;
 
-pub(super) const REFUSAL: &str = "its migration /shop/migrate has not succeeded";
+pub(super) const REFUSAL: &str = "cannot start, since its migration /shop/migrate";
 
 impl Shop {
     pub(super) async fn cancel(&mut self) {
@@ -71,6 +71,7 @@ async fn starts_no_new_version_after_the_migration_has_failed() {
     let web = shop.live("web").remove(0).task.unwrap().id;
     shop.run_with(&[("web:2", 1)]);
     shop.expect("restart shop/web -d", &[REFUSAL, "exit 1"]).await;
+    shop.expect("wait shop/db", &["exit 0"]).await;
 
     shop.expect("deploy . -d", &["exit 0"]).await;
     assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
@@ -97,25 +98,19 @@ async fn starts_no_new_version_after_the_migration_alone_was_rolled_back_automat
 }
 
 #[tokio::test]
-async fn rollback_of_the_migration_takes_back_the_services_that_need_it() {
+async fn rollback_of_the_migration_runs_nothing_and_blocks_the_services_that_need_it() {
     for has_begun in [true, false] {
         let mut shop = if has_begun { migrating_shop("").await } else { shop_before_migration().await };
         shop.cancel().await;
         assert_eq!(shop.run_with(&[("web:2", 1)]), [usize::from(has_begun)]);
         let runs = shop.started("migrate");
-        shop.change("rollback shop/migrate", &["/shop/web is rolled back, too"]).await;
-        assert_eq!(shop.spec("web").image(), Some("web:1"));
+        shop.change("rollback shop/migrate", &[]).await;
+        shop.expect(
+            "wait shop/web",
+            &["has gone back to an earlier version", "rollback /shop/web", "exit 6"],
+        )
+        .await;
         assert!(shop.started("migrate").iter().all(|run| runs.contains(run)), "the old version ran again");
-    }
-}
-
-#[tokio::test]
-async fn deployment_of_the_migration_alone_locks_the_rest_of_the_release() {
-    let mut shop = migrating_shop("").await;
-    shop.cancel().await;
-    shop.expect("restart shop/migrate -d", &["exit 0"]).await;
-    for command in ["deploy . -d", "restart shop/web -d"] {
-        shop.expect(command, &["is being changed by deployment", "exit 1"]).await;
     }
 }
 
@@ -153,8 +148,8 @@ async fn migration_that_has_not_begun_is_reported_and_runs_with_the_next_deploy(
     let mut shop = shop_before_migration().await;
     shop.expect("scale shop/web 2 -d", &["is being changed by deployment", "exit 1"]).await;
     shop.cancel().await;
-    shop.expect("wait shop/migrate --timeout 1s", &["the deployment was cancelled", "exit 6"]).await;
-    shop.expect("explain shop/migrate", &["This version has not run"]).await;
+    shop.expect("wait shop/migrate --timeout 1s", &["its deployment has ended first", "exit 6"]).await;
+    shop.expect("explain shop/migrate", &["The app has not run"]).await;
     let summary = shop.api().get("/v1/apps?app=/shop/migrate").await.json()["apps"][0].take();
     assert_eq!((&summary["status"], &summary["problem"]), (&json!("pending"), &json!("upgrade_cancelled")));
     shop.expect("scale shop/web 2 -d", &[REFUSAL, "exit 1"]).await;
@@ -216,17 +211,17 @@ async fn new_service_waits_for_the_migration_after_a_cancel() {
         shop.cancel().await;
         (0..10).for_each(|_| shop.step());
         assert_eq!(shop.started("new"), []);
-        let reason = "its migration /shop/migrate has not succeeded";
+        let reason = "its migration /shop/migrate";
         shop.expect("explain shop/new", &[reason]).await;
         shop.expect("status shop", &[reason]).await;
-        shop.expect("ps", &["/shop/new does not run its current definition"]).await;
-        shop.expect("start shop/new", &["is not stopped", "does not run its current definition"]).await;
+
         shop.expect("wait shop/new --timeout 1s", &["not done after 1 s", "exit 6"]).await;
 
         shop.run_with(&[("web:2", code)]);
         if code == 1 {
             assert_eq!(shop.started("new"), []);
-            shop.expect("wait shop/new", &[reason, "deploy both again", "exit 6"]).await;
+            shop.expect("ps", &["/shop/new does not run its current definition"]).await;
+            shop.expect("wait shop/new", &[reason, "it runs again at the next deploy", "exit 6"]).await;
             let refusal = shop.expect("restart shop/new -d", &[REFUSAL, "exit 1"]).await;
             assert!(!refusal.contains("rollback"), "it has no earlier version: {refusal}");
             shop.expect("deploy . --dry-run", &["/shop/new: would get new instances"]).await;
@@ -293,10 +288,11 @@ async fn project_that_was_stopped_during_its_migration_starts_with_it() {
 async fn project_starts_without_a_service_whose_migration_was_rolled_back() {
     let mut shop = migrating_shop(NEW_SERVICE).await;
     assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
-    shop.expect("start shop/new -d", &[REFUSAL, "exit 1"]).await;
+    shop.expect("restart shop/new -d", &[REFUSAL, "exit 1"]).await;
     shop.change("restart shop", &["/shop/migrate has failed, and does not run again"]).await;
     shop.change("stop shop", &[]).await;
-    shop.change("start shop", &["/shop/new stays stopped"]).await;
+    shop.change("start shop", &[]).await;
+    shop.expect("wait shop/new", &[REFUSAL, "exit 6"]).await;
     assert_eq!(["db", "web", "new"].map(|it| shop.live(it).len()), [1, 1, 0]);
     shop.release(2, "").await;
     assert_eq!(shop.live("new").len(), 1);
@@ -331,23 +327,22 @@ async fn cancelled_rollback_leaves_no_service_waiting() {
     shop.release(2, "DB=2").await;
     shop.expect("rollback shop --include db -d", &["exit 0"]).await;
     shop.cancel().await;
-    assert!(!shop.cluster.state.awaits_migration(&id("web")));
+    assert!(!shop.gate().lacks_run(&id("web")));
 }
 
 #[tokio::test]
-async fn project_starts_without_a_service_whose_migration_has_not_begun() {
+async fn project_starts_in_its_earlier_version_if_its_migration_has_not_begun() {
     let mut shop = shop_before_migration().await;
     shop.cancel().await;
     for service in ["web", "db"] {
         shop.change(&format!("stop shop/{service}"), &[]).await;
     }
-    shop.change("start shop", &["/shop/web stays stopped"]).await;
-    assert_eq!(["db", "web"].map(|it| shop.live(it).len()), [1, 0]);
-    shop.expect("start shop -d", &[REFUSAL, "exit 1"]).await;
-    shop.expect("explain shop/web", &[REFUSAL]).await;
-    shop.change("rollback shop", &["/shop/web stays stopped; 'platformd start /shop/web'"]).await;
-    shop.change("start shop/web", &[]).await;
-    assert_eq!((shop.spec("web").image(), shop.live("web").len()), (Some("web:1"), 1));
+    let text = shop.follow("start shop", |shop| assert_eq!(shop.run_with(&[("web:2", 0)]), [0])).await;
+    assert!(text.contains(REFUSAL) && text.ends_with("exit 6"), "{text}");
+    assert_eq!(
+        (["db", "web"].map(|it| shop.live(it).len()), shop.spec("web").image()),
+        ([1, 1], Some("web:1"))
+    );
 }
 
 #[tokio::test]
@@ -411,9 +406,8 @@ async fn earlier_version_starts_without_repeating_the_failed_migration() {
 async fn earlier_migration_does_not_count_for_an_updated_service() {
     let mut shop = migrating_shop(NEW_SERVICE).await;
     shop.run_with(&[("web:2", 1)]);
-    shop.change("update shop/new -e X=1", &[]).await;
-    shop.change("restart shop/migrate", &[]).await;
-    for command in ["start shop -d", "start shop/new -d"] {
+    shop.change("update shop/migrate -e X=1", &[]).await;
+    for command in ["update shop/new -e X=1 -d", "restart shop/new -d"] {
         shop.expect(command, &[REFUSAL, "exit 1"]).await;
     }
     shop.release(2, "").await;

@@ -144,10 +144,13 @@ async fn does_not_suggest_a_rollback_that_is_already_running() {
 }
 
 #[tokio::test]
-async fn undo_takes_back_a_database_that_has_not_run() {
-    let (mut shop, _) = shop_with_new_database().await;
-    shop.undo_with("keepWriters=true", 200).await;
-    assert_eq!(shop.spec("db").image(), Some("db:1"));
+async fn undo_takes_back_a_database_only_until_its_task_is_launched() {
+    for (mut shop, image) in
+        [(shop_before_migration().await, "db:1"), (shop_with_new_database().await.0, "db:2")]
+    {
+        shop.undo_with("keepWriters=true", 200).await;
+        assert_eq!(shop.spec("db").image(), Some(image));
+    }
 }
 
 #[tokio::test]
@@ -201,42 +204,26 @@ async fn undo_changes_nothing_if_a_parameter_is_invalid() {
 }
 
 #[tokio::test]
-async fn warns_once_of_a_migration_that_is_older_than_its_data() {
-    for command in ["update shop/web -e X=1", "restart shop/migrate", "start shop/migrate"] {
-        let mut shop = Shop::released().await;
-        shop.edit(2, "");
-        assert!(!shop.warns("deploy .").await);
-        assert!(!shop.warns("rollback shop").await);
-        if command.starts_with("start") {
-            assert!(!shop.warns("stop shop/migrate").await);
-        }
-        assert!(shop.warns(command).await, "{command}");
-        assert!(!shop.warns("update shop/web -e X=2").await, "{command}");
-        assert!(!shop.warns("deploy .").await, "{command}");
+async fn migration_that_is_older_than_its_data_runs_only_if_it_is_restarted() {
+    let mut shop = Shop::released().await;
+    shop.release(2, "").await;
+    for command in ["rollback shop", "update shop/web -e X=1", "stop shop/migrate", "start shop/migrate"] {
+        shop.change(command, &[]).await;
+        assert_eq!(shop.started("migrate"), [], "{command}");
     }
+    assert!(shop.warns("restart shop/migrate").await);
+    assert_eq!(shop.started("migrate").len(), 1);
+    assert!(!shop.warns("deploy .").await);
 }
 
 #[tokio::test]
 async fn warns_after_a_failed_migration_and_of_earlier_files() {
-    for command in ["deploy .", "deploy . --dry-run", "rollback shop/migrate --to 1"] {
+    for command in ["deploy .", "deploy . --dry-run"] {
         let mut shop = migrating_shop("").await;
-        shop.settle(command.starts_with("deploy").then_some("migrate"));
+        shop.settle(Some("migrate"));
         shop.edit(1, "");
         assert!(shop.warns(command).await, "{command}");
     }
-}
-
-#[tokio::test]
-async fn warns_of_a_migration_that_was_also_stopped_in_the_restored_release() {
-    let mut shop = Shop::released().await;
-    shop.change("stop shop/migrate", &[]).await;
-    shop.write("worker.yaml", &format!("name: shop\nservices:\n{WORKER}"));
-    shop.change("deploy worker.yaml", &["Release 2"]).await;
-    shop.change("start shop/migrate", &[]).await;
-    shop.release(2, "").await;
-    shop.change("stop shop/migrate", &[]).await;
-    shop.change("rollback shop --to 2", &[]).await;
-    assert!(shop.warns("start shop").await);
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use platformd::testkit::simulated_agent_updates;
 use super::*;
 
 const RUNS: [(&str, i32); 2] = [("migrate:1", 0), ("seed:1", 0)];
-const WARNING: &str = "/shop/migrate runs again, since the earlier volume of";
 
 fn app(id: &str, dependencies: &[&str]) -> Value {
     let name = id.rsplit('/').next().unwrap();
@@ -90,8 +89,8 @@ async fn migrations_run_again_when_a_deleted_database_returns_without_its_volume
     for _ in 0..2 {
         shop.change("delete shop/db", &[]).await;
         assert_eq!(shop.run_with(&RUNS), [0, 0]);
-        shop.expect("deploy shop.json --dry-run", &[WARNING]).await;
-        shop.expect("deploy shop.json -d", &[WARNING, "exit 0"]).await;
+
+        shop.expect("deploy shop.json -d", &["exit 0"]).await;
         assert_eq!(shop.run_with(&RUNS), [1, 1]);
         shop.expect("wait shop", &["exit 0"]).await;
         shop.expect("deploy shop.json --dry-run --exit-code", &["exit 0"]).await;
@@ -99,16 +98,16 @@ async fn migrations_run_again_when_a_deleted_database_returns_without_its_volume
 }
 
 #[tokio::test]
-async fn migration_that_has_failed_without_its_deleted_database_runs_when_that_returns() {
+async fn migration_waits_for_its_deleted_database_and_runs_when_that_returns() {
     let mut apps = plain_apps();
     apps[1]["upgradeStrategy"] = json!({"maxAttempts": 1});
     let mut shop = from_json(&apps).await;
     shop.change("stop shop/db", &[]).await;
     shop.purge().await;
     shop.expect("delete shop/db --yes -d", &["exit 0"]).await;
-    assert_eq!(shop.run_with(&[("migrate:1", 1), ("seed:1", 0)]), [1, 0]);
+    assert_eq!(shop.run_with(&[("migrate:1", 1), ("seed:1", 0)]), [0, 0]);
     shop.write("db.json", &apps[0].to_string());
-    shop.expect("deploy db.json -d", &[WARNING, "exit 0"]).await;
+    shop.expect("deploy db.json -d", &["exit 0"]).await;
     assert_eq!(shop.run_with(&RUNS), [1, 1]);
 }
 
@@ -123,7 +122,7 @@ async fn migrations_of_a_project_run_again_only_if_its_volume_is_gone() {
             _ => {}
         }
         assert_eq!(shop.run_with(&RUNS), [0, 0], "{end}");
-        assert_eq!(shop.begin(tag).await.contains(WARNING), end != "kept", "{end}");
+        shop.begin(tag).await;
         assert_eq!(shop.run_with(&RUNS), [usize::from(end != "kept"); 2], "{end} {tag}");
     }
 }
@@ -136,8 +135,8 @@ async fn stopped_project_migrates_its_empty_volume_before_its_services_start() {
         assert_eq!(shop.run_with(&RUNS), [0, 0]);
         shop.expect("ps shop/seed", &["1 instance pending"]).await;
         shop.expect("explain shop/seed", &["1 pending"]).await;
-        shop.expect("wait shop", &["/shop/seed: pending until its database is started", "exit 0"]).await;
-        shop.expect("start shop -d", &["/shop/migrate has yet to run on the volume of", "exit 0"]).await;
+        shop.expect("wait shop", &["/shop/db is stopped; 'platformd start /shop'", "exit 6"]).await;
+        shop.expect("start shop -d", &["exit 0"]).await;
         shop.run_until("seed");
         assert_eq!((shop.live("db").len(), shop.live("web").len()), (1, 0));
         assert_eq!(shop.run_with(&RUNS), [0, 1]);
@@ -150,7 +149,7 @@ async fn migration_is_not_finished_while_it_waits_for_its_wiped_database() {
     let mut shop = from_json(&plain_apps()).await;
     shop.wipe().await;
     shop.expect("ps shop/seed", &["1 instance pending"]).await;
-    shop.expect("explain shop/seed", &["1 pending", "waits for /shop/migrate"]).await;
+    shop.expect("explain shop/seed", &["1 pending", "waits for /shop/db"]).await;
     shop.expect("wait shop/seed --timeout 1s", &["not done after 1 s", "exit 6"]).await;
     assert_eq!(shop.run_with(&RUNS), [1, 1]);
     shop.expect("wait shop/seed", &["exit 0"]).await;
@@ -205,27 +204,6 @@ async fn repeated_migration_has_all_its_attempts() {
 }
 
 #[tokio::test]
-async fn cancelled_upgrade_leaves_no_migration_finished_on_an_empty_volume() {
-    for rounds in 0..6 {
-        let mut apps = plain_apps();
-        let mut shop = from_json(&apps).await;
-        shop.wipe().await;
-        apps[1]["container"]["docker"]["image"] = json!("migrate:2");
-        shop.write("shop.json", &json!(apps).to_string());
-        shop.expect("deploy shop.json -d", &["exit 0"]).await;
-        for _ in 0..rounds {
-            shop.step_with_agent_updates_for("db");
-        }
-        shop.expect("rollback shop/migrate -d", &["exit 0"]).await;
-        assert_eq!(
-            shop.run_with(&[("migrate:1", 0), ("seed:1", 0), ("migrate:2", 0)])[..2],
-            [1, 1],
-            "{rounds}"
-        );
-    }
-}
-
-#[tokio::test]
 async fn rollback_runs_the_migrations_of_an_empty_volume_in_order() {
     let done = "{condition: service_completed_successfully}";
     let mut shop = Shop::of(&format!(
@@ -239,7 +217,7 @@ async fn rollback_runs_the_migrations_of_an_empty_volume_in_order() {
     shop.change("stop shop --force", &[]).await;
     shop.purge().await;
     shop.expect("start shop --force -d", &["exit 0"]).await;
-    shop.expect("rollback shop/db -d", &["/shop/migrate is not started", "exit 0"]).await;
+    shop.expect("rollback shop/db -d", &["exit 0"]).await;
     assert_eq!(shop.run_with(&RUNS), [0, 0]);
 
     shop.begin(3).await;
@@ -264,25 +242,6 @@ async fn rollback_runs_the_migrations_of_an_empty_volume_in_order() {
 }
 
 #[tokio::test]
-async fn service_that_a_cancel_has_left_down_holds_no_other_one_back() {
-    let mut apps = plain_apps();
-    apps.push(app("/shop/worker", &["/shop/web"]));
-    let mut shop = from_json(&apps).await;
-    shop.change("stop shop", &[]).await;
-    shop.purge().await;
-    shop.expect("start shop -d", &["exit 0"]).await;
-    for (at, image) in [(2, "seed:2"), (3, "web:2")] {
-        apps[at]["container"]["docker"]["image"] = json!(image);
-    }
-    shop.write("shop.json", &json!(apps).to_string());
-    shop.expect("deploy shop.json --force -d", &["exit 0"]).await;
-    shop.expect("restart shop/migrate --force -d", &["this cancels release", "exit 0"]).await;
-    shop.expect("restart shop/worker -d", &["exit 0"]).await;
-    assert_eq!(shop.run_with(&RUNS), [1, 1]);
-    assert_eq!((shop.live("web").len(), shop.live("worker").len()), (0, 1));
-}
-
-#[tokio::test]
 async fn upgrade_that_waits_for_a_migration_of_the_empty_volume_lacks_no_room() {
     let mut shop = from_json(&plain_apps()).await;
     let old = shop.live("web").remove(0);
@@ -304,7 +263,7 @@ async fn deploy_fails_if_the_migration_of_the_empty_database_does() {
     let fail = |shop: &mut Shop| assert_eq!(shop.run_with(&[("migrate:1", 1), ("seed:1", 0)]), [1, 0]);
     let text = shop.follow("deploy shop.json", fail).await;
     assert!(text.ends_with("exit 6"), "{text}");
-    shop.expect("wait shop/seed", &["does not run while /shop/migrate has not succeeded", "exit 6"]).await;
+    shop.expect("wait shop/seed", &["its migration /shop/migrate has failed", "exit 6"]).await;
     shop.expect("deploy shop.json -d", &["exit 0"]).await;
     assert_eq!(shop.run_with(&RUNS), [1, 1]);
 }
@@ -316,7 +275,7 @@ async fn wipe_repeats_the_migrations_that_need_the_database() {
         ("/shop/migrate", "/shop/pool", 1),
         ("/jobs/migrate", "/shop/db", 1),
         ("/jobs/migrate", "/shop", 1),
-        ("/jobs/migrate", "/shop/pool", 0),
+        ("/jobs/migrate", "/shop/pool", 1),
     ] {
         let mut shop = from_json(&[app("/shop/db", &[]), pool.clone(), app(migration, &[dependency])]).await;
         shop.wipe().await;

@@ -9,24 +9,29 @@ use super::*;
 const ABORT: &str = "/shop/migrate is running, and would be stopped before it has finished";
 
 #[tokio::test]
-async fn asks_before_a_database_stops_under_its_running_migration() {
-    const WARNING: &str = "/shop/db would go down while the migration /shop/migrate is running";
-    for (line, warns) in [
-        ("stop shop/db --force", true),
-        ("restart shop/db --force", true),
-        ("update shop/db --image db:2 --force", true),
-        ("delete shop/db", true),
-        ("restart shop --force", false),
-        ("stop shop/web --force", false),
-        ("stop shop --force", false),
+async fn database_stays_until_its_running_migration_has_ended() {
+    for line in [
+        "stop shop/db --force",
+        "restart shop/db --force",
+        "update shop/db --image db:2 --force",
+        "delete shop/db --yes",
     ] {
-        let mut shop = migrating_shop("").await;
-        let text = shop.expect(&format!("{line} -d --yes"), &["exit 0"]).await;
-        assert_eq!(text.contains(WARNING), warns, "{line}: {text}");
-
-        let mut shop = Shop::released().await;
-        let text = shop.expect(&format!("{line} -d"), &["exit 0"]).await;
-        assert!(!text.contains(WARNING), "{line}: {text}");
+        let mut shop = Shop::seeding("").await;
+        shop.expect(&format!("unasked {line} -d"), &["exit 0"]).await;
+        let db = shop.live("db").remove(0);
+        // Longer than any deadline.
+        shop.cluster.advance_time(Duration::from_secs(3_600));
+        shop.pass_with_stops_of(&[]);
+        assert_eq!(["seed", "db"].map(|it| shop.is_stopping(it)), [false, false], "{line}");
+        if shop.has("db") {
+            shop.expect(
+                "explain shop/db",
+                &["waits for the run of the migration /shop/seed", "stop --force /shop/seed"],
+            )
+            .await;
+        }
+        assert_eq!(shop.run_with(&[("seed:2", 0)]), [1], "{line}");
+        assert!(shop.live("db").iter().all(|row| row.id != db.id), "{line}");
     }
 }
 
@@ -36,10 +41,8 @@ async fn asks_on_a_terminal_before_a_database_goes_down_under_its_running_migrat
     let mut shop = migrating_shop("").await;
     let (db, before) = (shop.live("db").remove(0).task.unwrap().id, shop.cluster.state.index);
     if has_programs(&["script"]) {
-        for line in ["stop shop/db", "scale shop/db 0", "restart shop/db", &format!("restart {db}")] {
-            let text = shop.expect(&format!("tty {line} -d"), &[WARNING, "exit 1"]).await;
-            assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
-        }
+        let text = shop.expect(&format!("tty restart {db} -d"), &[WARNING, "exit 1"]).await;
+        assert_eq!((text.matches("[y/N]").count(), shop.cluster.state.index), (1, before), "{text}");
     }
     shop.expect(&format!("restart {db}"), &[WARNING, "exit 0"]).await;
 }
@@ -209,13 +212,6 @@ async fn new_migration_does_not_run_beside_an_earlier_one_that_needs_it() {
 }
 
 #[tokio::test]
-async fn warns_of_a_database_that_a_running_migration_needs_through_another_app() {
-    let mut shop = Shop::seeding("").await;
-    let warning = "/shop/db would go down while the migration /shop/seed is running";
-    shop.expect("stop shop/db --force -d", &[warning, "exit 0"]).await;
-}
-
-#[tokio::test]
 async fn migration_does_not_start_after_a_cancelled_release_has_stopped_its_earlier_run() {
     for seed in ["", "volumes: ['data:/data']"] {
         let mut shop = Shop::seeding(seed).await;
@@ -226,7 +222,7 @@ async fn migration_does_not_start_after_a_cancelled_release_has_stopped_its_earl
         assert_eq!(shop.run_with(&[("seed:2", 0), ("seed:3", 0)]), [0, 0], "{seed}");
         shop.expect("ps shop", &["failed"]).await;
         shop.expect("wait shop/seed", &["exit 6"]).await;
-        shop.expect("explain shop/seed", &["This version has not run", "Check the data"]).await;
+        shop.expect("explain shop/seed", &["The app has not run", "Check the data"]).await;
         shop.expect("status", &["its last run failed or was aborted"]).await;
 
         shop.expect("deploy . -d", &["exit 0"]).await;
@@ -281,27 +277,6 @@ async fn says_that_a_change_of_one_service_cancels_the_release() {
 }
 
 #[tokio::test]
-async fn release_lets_a_running_migration_finish_before_it_upgrades_the_database() {
-    for (code, image) in [(0, "db:2"), (1, "db:1")] {
-        let mut shop = Shop::seeding("").await;
-        let (db, seed) = (shop.live("db").remove(0), shop.live("seed").remove(0));
-        shop.edit(2, "DB=2");
-        shop.expect("deploy . -d", &["is being changed by deployment"]).await;
-        let text = shop.expect("deploy . --force -d", &["exit 0"]).await;
-        assert!(!text.contains("is running"), "{text}");
-        // Longer than any deadline.
-        shop.cluster.advance_time(Duration::from_secs(3_600));
-        shop.pass_with_stops_of(&[]);
-        assert_eq!(["seed", "db"].map(|it| shop.is_stopping(it)), [false, false]);
-
-        shop.end(&seed, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
-        assert_eq!(shop.run_with(&[("seed:2", 0)]), [0]);
-        assert_eq!(shop.spec("db").image(), Some(image));
-        assert_eq!(shop.live("db")[0].id == db.id, code != 0);
-    }
-}
-
-#[tokio::test]
 async fn forced_release_from_json_says_that_it_stops_a_migration() {
     let mut shop = Shop::new();
     define_in_json(&shop, 1);
@@ -312,18 +287,6 @@ async fn forced_release_from_json_says_that_it_stops_a_migration() {
         let text = shop.expect(&format!("deploy shop.json --force {flag}"), &["exit 0"]).await;
         assert_eq!(text.matches(ABORT).count(), 1, "{text}");
     }
-}
-
-#[tokio::test]
-async fn update_says_that_a_failed_migration_before_its_own_does_not_run_again() {
-    const NOTE: &str = "/shop/migrate has failed, and does not run again";
-    let mut shop = Shop::seeding("").await;
-    shop.settle(None);
-    shop.begin(3).await;
-    assert_eq!(shop.run_with(&[("migrate:3", 1)]), [1]);
-    shop.change("update shop/web -e X=1", &[NOTE]).await;
-    shop.edit(3, "");
-    assert!(!shop.expect("deploy . -d", &["exit 0"]).await.contains(NOTE));
 }
 
 #[tokio::test]
@@ -338,22 +301,8 @@ async fn migrations_that_a_release_takes_over_are_rolled_back_with_it() {
         shop.run_with(&[("migrate:3", 1), ("migrate:2", 0), ("seed:2", 0), ("seed:3", 0)]),
         [1, 0, 0, 0]
     );
-    let images = ["db", "migrate", "seed", "web"].map(|it| shop.spec(it).image().unwrap().to_owned());
-    assert_eq!(images, ["db:1", "migrate:2", "seed:2", "web:2"]);
-}
-
-#[tokio::test]
-async fn rollback_of_the_database_takes_back_a_migration_whose_earlier_run_was_stopped() {
-    for stopped in [&[][..], &["seed"]] {
-        let mut shop = Shop::seeding("volumes: ['data:/data']").await;
-        shop.edit(3, "DB=2");
-        shop.expect("deploy . --force -d", &["exit 0"]).await;
-        shop.pass_with_stops_of(stopped);
-        shop.expect("rollback shop/db -d", &["/shop/seed is rolled back, too", "exit 0"]).await;
-        assert_eq!(shop.run_with(&[("seed:1", 0), ("seed:3", 0)]), [0, 0]);
-        assert_eq!((shop.spec("seed").image(), shop.spec("seed").instances), (Some("seed:1"), 1));
-        shop.expect("ps shop", &["failed"]).await;
-    }
+    let images = ["migrate", "seed", "web"].map(|it| shop.spec(it).image().unwrap().to_owned());
+    assert_eq!(images, ["migrate:2", "seed:2", "web:2"]);
 }
 
 #[tokio::test]

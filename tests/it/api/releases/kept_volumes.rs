@@ -39,7 +39,7 @@ impl Shop {
     fn run_agent(&mut self) -> usize {
         for _ in 0..20 {
             self.cluster.advance_time(Duration::from_secs(2));
-            let changes = platformd::planner::recoveries::plan_starts(&self.cluster.state);
+            let changes = platformd::planner::recoveries::ended_losses(&self.cluster.state);
             self.cluster.record(changes.into_iter().map(Command::from).collect());
             self.cluster.settle();
             let (state, agent) = (&self.cluster.state, AgentId::new("a1"));

@@ -1,7 +1,6 @@
 //! `restart`, `depends_on`, `container_name` and `replicas`.
 
-use platformd::domain::{Exit, TaskStatus};
-use platformd::planner::recoveries::plan_starts;
+use platformd::domain::{DataVerdict, Exit, TaskStatus};
 use platformd::state::InstanceRow;
 
 use super::*;
@@ -29,9 +28,22 @@ impl Shop {
     }
 
     pub(super) fn end(&mut self, row: &InstanceRow, state: TaskState, code: i32) {
+        let was_ready = row.task.as_ref().unwrap().ready_at.is_some();
+        self.end_with(
+            row,
+            state,
+            code,
+            if was_ready { DataVerdict::Changed } else { DataVerdict::Unchanged },
+        );
+    }
+
+    /// The verdict is reported only for a task that its agent has to watch.
+    pub(super) fn end_with(&mut self, row: &InstanceRow, state: TaskState, code: i32, verdict: DataVerdict) {
+        let data_verdict = self.cluster.state.data_trial(row).map(|_| verdict);
         let task = row.task.clone().unwrap();
         let exit = Some(Exit { code: Some(code), ..Exit::default() });
-        let status = TaskStatus { exit, ..TaskStatus::new(state, self.cluster.state.now, "it exited") };
+        let status =
+            TaskStatus { exit, data_verdict, ..TaskStatus::new(state, self.cluster.state.now, "it exited") };
         self.cluster
             .record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, status)] }]);
     }
@@ -60,10 +72,6 @@ impl Shop {
 
     pub(super) fn step(&mut self) {
         self.cluster.advance_time(Duration::from_secs(2));
-        let released: Vec<Command> = plan_starts(&self.cluster.state).into_iter().map(Into::into).collect();
-        if !released.is_empty() {
-            self.cluster.record(released);
-        }
         self.cluster.plan();
         self.cluster.place();
     }
@@ -258,93 +266,29 @@ pub(super) async fn migrating_shop(new_services: &str) -> Shop {
 pub(super) const NEW_SERVICE: &str = "  new: {image: new, restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
 
 #[tokio::test]
-async fn rollback_of_one_service_starts_nothing_that_waits_for_a_migration() {
-    for service in ["migrate", "web"] {
+async fn rollback_of_one_service_leaves_the_others_to_their_migration() {
+    for (service, code, is_started) in [("migrate", 0, false), ("web", 1, false), ("web", 0, true)] {
         let mut shop = migrating_shop(NEW_SERVICE).await;
         let web = shop.live("web").remove(0).task.unwrap().id;
-        let text = shop.expect(&format!("rollback shop/{service} -d"), &["/shop/new is not started"]).await;
+        let text = shop
+            .expect(&format!("rollback shop/{service} -d"), &["/shop/new keeps its new definition"])
+            .await;
         assert_eq!(
             text.contains("/shop/migrate is running, and would be stopped"),
             service == "migrate",
             "{text}"
         );
-        assert_eq!(text.contains("/shop/web is rolled back, too"), service == "migrate", "{text}");
-        assert!(!text.contains("keeps its new definition"), "{text}");
-        if service == "web" {
-            let migration = shop.live("migrate");
-            (0..10).for_each(|_| shop.step());
-            shop.expect("wait shop/migrate --timeout 1s", &["exit 6"]).await;
-            shop.expect("deploy . -d", &["is being changed by deployment"]).await;
-            assert_eq!(shop.live("migrate"), migration);
-            shop.end(&migration[0], TaskState::Finished, 0);
-            shop.settle(None);
-            shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
-        }
-        shop.settle(None);
-        assert_eq!(shop.spec("web").image(), Some("web:1"));
-        assert_eq!(shop.variable("web", "CACHE_KEY"), "key-1");
-        assert_eq!(shop.live("web").remove(0).task.unwrap().id, web);
+        shop.pass_with_stops_of(&["migrate"]);
         assert_eq!(shop.started("new"), []);
+        assert_eq!(shop.run_with(&[("web:2", code)]), [usize::from(service == "web")]);
+        assert_eq!(
+            (shop.live("web").remove(0).task.unwrap().id, shop.live("new").len()),
+            (web, is_started.into())
+        );
 
         shop.release(2, "").await;
         assert_eq!((shop.spec("web").image(), shop.live("new").len()), (Some("web:2"), 1));
         shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
-    }
-}
-
-const ADMIN: &str = "  admin: {image: 'admin:$TAG', restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}\n";
-
-#[tokio::test]
-async fn rollback_of_one_service_reaches_its_version_and_names_the_failure_of_the_migration() {
-    for (other, code) in [(ADMIN, 1), ("", 1), ("", 0)] {
-        let mut shop = Shop::new();
-        shop.add_services(other);
-        shop.release(1, "").await;
-        shop.release(2, "").await;
-        shop.begin(3).await;
-        (0..10).for_each(|_| shop.step());
-        let migration = shop.live("migrate").remove(0);
-        shop.cluster.report_state(&migration.id, TaskState::Running);
-
-        let simulate = |shop: &mut Shop| assert_eq!(shop.run_with(&[("web:3", code)]), [1]);
-        let text = shop.follow("rollback shop/web --to 1", simulate).await;
-        assert!(text.ends_with("exit 0"), "{text}");
-        assert_eq!(text.contains("the last run of /shop/migrate failed"), code == 1, "{text}");
-        assert_eq!(shop.spec("web").image(), Some("web:1"));
-    }
-}
-
-#[tokio::test]
-async fn rollback_of_one_service_protects_a_running_migration_and_ends_with_its_failure() {
-    for other in [ADMIN, ""] {
-        let mut shop = Shop::new();
-        shop.add_services(other);
-        shop.release(1, "").await;
-        shop.begin(2).await;
-        (0..10).for_each(|_| shop.step());
-        let migration = shop.live("migrate").remove(0);
-        shop.cluster.report_state(&migration.id, TaskState::Running);
-        shop.expect("rollback shop/web -d", &["the rollback waits for it", "exit 0"]).await;
-        (0..10).for_each(|_| shop.step());
-        shop.expect("deploy . -d", &["is being changed by deployment"]).await;
-        for service in ["migrate", "web"] {
-            shop.expect(&format!("wait shop/{service} --timeout 1s"), &["not done after 1 s", "exit 6"])
-                .await;
-        }
-
-        assert_eq!(shop.run_with(&[("web:2", 1)]), [1]);
-        assert_eq!(shop.spec("web").image(), Some("web:1"));
-        // The cursor keeps the answer from waiting for the task's output.
-        let cursor = json!({"failedTask": migration.task.unwrap().id});
-        let version = shop.cluster.state.apps.get(&id("migrate")).unwrap().version.to_string();
-        let change = json!({"app": id("migrate"), "deployment": "", "version": version, "cursor": cursor});
-        let progress = shop.api().post("/v1/progress", json!({"changes": [change]})).await.json();
-        assert_eq!(progress["changes"][0]["outcome"], "does_not_start", "{progress}");
-        shop.expect("status shop", &["migrate: 1 desired; it runs again at the next deploy"]).await;
-
-        shop.release(2, "").await;
-        shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
-        assert!(!shop.expect("status shop", &[]).await.contains("Needs attention"));
     }
 }
 
@@ -374,10 +318,9 @@ async fn rollback_of_one_service_runs_no_migration_that_had_not_begun() {
     let first_run = shop.started("migrate");
     shop.edit(2, "DB=2");
     shop.expect("deploy . -d", &["exit 0"]).await;
-    shop.change("rollback shop/db", &["/shop/migrate is rolled back, too", "/shop/web is rolled back, too"])
-        .await;
-    assert_eq!((shop.spec("migrate").image(), shop.started("migrate")), (Some("web:1"), first_run));
-    shop.expect("wait shop/migrate", &["finished", "exit 0"]).await;
+    shop.change("rollback shop/db", &["/shop/migrate keeps its new definition"]).await;
+    assert!(shop.started("migrate").iter().all(|run| first_run.contains(run)));
+    shop.expect("wait shop/migrate", &["has not run", "exit 6"]).await;
 }
 
 #[tokio::test]

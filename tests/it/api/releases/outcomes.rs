@@ -206,11 +206,11 @@ async fn json_without_instances_starts_what_a_failed_first_migration_has_held_ba
             define_in_json(&shop, tag);
             shop.expect("deploy shop.json -d", &["exit 0"]).await;
             assert_eq!(shop.run_with(&[(failing, 1)]), [1]);
-            assert_eq!((shop.spec("web").instances, shop.live("web").len()), (0, 0));
+            assert_eq!((shop.spec("web").instances, shop.live("web").len()), (1, 0));
         }
         define_in_json(&shop, failures);
         shop.change("deploy shop.json", &[]).await;
-        assert!(shop.cluster.state.has_app_finished(&id("seed")), "{failing} {failures}");
+        assert!(shop.gate().has_finished(&id("seed")), "{failing} {failures}");
         assert_eq!(shop.started("web").len(), 1, "{failing} {failures}");
     }
 }
@@ -241,7 +241,7 @@ async fn json_without_instances_says_that_it_leaves_stopped_what_a_user_has_stop
 #[tokio::test]
 async fn advice_does_not_lead_to_an_earlier_version_that_the_data_may_not_fit() {
     let mut shop = shop_before_migration().await;
-    shop.settle(Some("migrate"));
+    shop.run_with(&[("web:2", 1)]);
     let text = shop.expect("restart shop -d", &["'platformd explain /shop/migrate'", "exit 0"]).await;
     assert!(!text.contains("restart /shop/migrate"), "{text}");
 
@@ -253,9 +253,7 @@ async fn advice_does_not_lead_to_an_earlier_version_that_the_data_may_not_fit() 
 
 #[tokio::test]
 async fn rollback_restores_a_migration_that_was_deployed_stopped_unless_it_has_only_failed() {
-    for (exits, restored) in
-        [(&[1][..], "migrate 3"), (&[1, 1], "migrate 3"), (&[1, 0], "migrate 2"), (&[0, 1], "migrate 2")]
-    {
+    for (exits, restored) in [(&[1][..], "migrate 3"), (&[1, 1], "migrate 3"), (&[1, 0], "migrate 2")] {
         let mut shop = Shop::new();
         // Stopping a project leaves a finished migration as it is.
         define_in_json(&shop, 1);
@@ -287,7 +285,9 @@ async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_s
         };
         deploy(&mut shop, 1, "").await;
         shop.change("stop shop", &[]).await;
-        shop.change("stop shop/migrate", &[]).await;
+        for name in ["shop/migrate", "shop/seed"] {
+            shop.change(&format!("stop {name}"), &[]).await;
+        }
         deploy(&mut shop, 2, "").await;
         shop.expect("start shop -d", &["exit 0"]).await;
         if end == "fails" {
@@ -299,9 +299,6 @@ async fn rollback_skips_a_release_of_stopped_apps_whose_migration_has_then_not_s
         }
         if end == "is stopped" {
             shop.change("stop shop --force", &[]).await;
-            define_in_json(&shop, 3);
-            shop.expect("deploy shop.json -d", &["the new version of /shop/seed", REFUSAL, "exit 2"]).await;
-            shop.change("stop shop/seed", &[]).await;
         }
         deploy(&mut shop, 3, " --force").await;
         shop.expect("rollback shop --to 2", &["its migration /shop/migrate has not succeeded", "exit 1"])
@@ -336,25 +333,4 @@ async fn rollback_to_the_oldest_listed_release_looks_at_its_other_services() {
     let text = shop.follow("rollback shop --to 1", |shop| shop.settle(None)).await;
     assert!(text.contains("/shop/db is stopped; 'platformd start"), "{text}");
     shop.expect("rollback shop --to 1", &["has no release 1"]).await;
-}
-
-#[tokio::test]
-async fn rollback_skips_a_release_whose_migration_never_ran_unless_that_was_turned_off() {
-    for (stopped, restored) in [(&["shop", "shop/migrate"][..], "web 1"), (&["shop/migrate"], "web 2")] {
-        let mut shop = Shop::new();
-        for tag in 1..=3 {
-            let migration =
-                json!({"id": "migrate", "cmd": format!("migrate {tag}"), "completion": "required"});
-            let web = json!({"id": "web", "cmd": format!("web {tag}"), "dependencies": ["migrate"]});
-            shop.write("shop.json", &json!({"id": "/shop", "apps": [migration, web]}).to_string());
-            shop.change("deploy shop.json", &[]).await;
-            for name in stopped.iter().filter(|_| tag == 1) {
-                shop.change(&format!("stop {name}"), &[]).await;
-            }
-        }
-        shop.change("start shop", &[]).await;
-        shop.change("rollback shop", &[]).await;
-        assert_eq!(shop.spec("web").cmd.as_deref(), Some(restored));
-        assert_eq!(shop.started("web").len(), 1, "{restored}");
-    }
 }

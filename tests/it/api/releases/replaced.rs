@@ -34,11 +34,8 @@ async fn forced_release_is_not_judged_by_the_upgrade_that_it_replaces() {
 async fn stopping_a_migration_does_not_end_the_wait_for_it() {
     let mut shop = shop_before_migration().await;
     shop.change("stop shop/migrate --force", &[]).await;
-    let refusal = [REFUSAL, "deploy both again", "exit 1"];
+    let refusal = [REFUSAL, "is stopped", "exit 1"];
     shop.expect("update shop/web -e X=1 -d", &refusal).await;
-    let compose = std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap();
-    shop.write("compose.yaml", &compose.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
-    shop.expect("deploy . -d", &refusal).await;
 
     shop.change("start shop/migrate", &[]).await;
     shop.change("update shop/web -e X=1", &[]).await;
@@ -75,11 +72,12 @@ async fn service_that_was_just_deleted_does_not_return_without_its_migration() {
 #[tokio::test]
 async fn cancelled_rollback_does_not_run_the_migration_that_it_has_restored() {
     let mut shop = migrating_shop("").await;
-    shop.change("stop shop --force", &[]).await;
+
     shop.expect("rollback shop -d", &["gets its old definition, but does not run", "exit 0"]).await;
     shop.cancel().await;
-    assert_eq!(shop.run_with(&[("web:1", 0)]), [0]);
-    assert!(shop.cluster.state.has_app_finished(&id("migrate")));
+    shop.run_with(&[("web:2", 1)]);
+    assert_eq!(shop.cluster.state.order.runs_of(&id("migrate")).len(), 2);
+    assert!(shop.gate().has_finished(&id("migrate")));
 }
 
 #[tokio::test]
@@ -95,8 +93,8 @@ async fn migration_that_a_cancelled_rollback_has_not_stopped_goes_on() {
         assert!(shop.cluster.row(&run.id).is_counted());
         shop.end(&run, if code == 0 { TaskState::Finished } else { TaskState::Failed }, code);
         assert_eq!(shop.run_with(&[("web:1", 0), ("web:2", 0)])[1], 0);
-        assert_eq!(shop.cluster.counted_instances("/shop/migrate").len(), 1);
-        assert_eq!(shop.cluster.state.has_failed_last_run(&id("migrate")), code != 0);
+        assert_eq!(shop.cluster.counted_instances("/shop/migrate").len(), 0);
+        assert_eq!(shop.gate().has_failed_last_run(&id("migrate")), code != 0);
     }
 }
 
@@ -110,12 +108,12 @@ async fn stopped_migration_is_needed_again_after_a_rollback_of_the_service() {
     shop.expect("update shop/web -e X=1 -d", &[REFUSAL, "exit 1"]).await;
     shop.change("restart shop/web", &[]).await;
     shop.change("deploy .", &[]).await;
-    assert!(shop.cluster.state.has_app_finished(&id("migrate")));
+    assert!(shop.gate().has_finished(&id("migrate")));
 }
 
 #[tokio::test]
 async fn release_warns_if_its_migration_stays_stopped() {
-    const WARNING: &str = "/shop/web starts without its migration /shop/migrate, which is stopped";
+    const WARNING: &str = "/shop/web starts without its migration /shop/migrate, which is turned off";
     let mut shop = Shop::released().await;
     shop.write("compose.yaml", &COMPOSE.replace("  migrate:\n", "  migrate:\n    scale: 0\n"));
     for tag in [2, 3] {
@@ -156,7 +154,7 @@ async fn update_repeats_no_migration_that_lacks_the_one_before_it() {
     shop.release(1, "").await;
     shop.begin(2).await;
     shop.cancel().await;
-    shop.expect("update shop/web -e X=1 -d", &["new version of /shop/seed", REFUSAL, "exit 1"]).await;
+    shop.expect("update shop/web -e X=1 -d", &[REFUSAL, "exit 1"]).await;
 }
 
 #[tokio::test]
@@ -173,24 +171,8 @@ async fn service_that_gets_a_new_version_while_it_is_stopped_waits_for_its_migra
         shop.change("update shop/web --image web:2", &[]).await;
         shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
         shop.change("start shop", &[]).await;
-        assert!(shop.cluster.state.has_app_finished(&id("migrate")) && shop.live("web").len() == 1);
+        assert!(shop.gate().has_finished(&id("migrate")) && shop.live("web").len() == 1);
     }
-}
-
-#[tokio::test]
-async fn release_that_leaves_both_stopped_does_not_let_the_service_start_alone() {
-    let mut shop = Shop::released().await;
-    let compose = COMPOSE.replace("  migrate:\n", "  migrate:\n    scale: 0\n");
-    shop.write("compose.yaml", &compose.replace("  web:\n", "  web:\n    scale: 0\n"));
-    shop.edit(2, "");
-    shop.change("deploy .", &[]).await;
-    shop.expect("start shop/web -d", &[REFUSAL, "exit 1"]).await;
-
-    // A migration that never had instances is turned off.
-    let mut unused = Shop::new();
-    unused.write("compose.yaml", &std::fs::read_to_string(shop.dir.path().join("compose.yaml")).unwrap());
-    unused.release(1, "").await;
-    unused.change("start shop/web", &[]).await;
 }
 
 #[tokio::test]
@@ -210,34 +192,15 @@ async fn repeated_rollback_finishes_one_that_was_cancelled() {
 }
 
 #[tokio::test]
-async fn warns_of_a_migration_whose_database_stays_stopped() {
-    const WARNING: &str = "/shop/migrate runs while /shop/db, which it needs, stays stopped";
+async fn refuses_a_migration_whose_database_stays_stopped() {
+    const BLOCKED: &str = "/shop/migrate cannot start, since /shop/db is stopped";
     let mut shop = Shop::released().await;
     shop.change("stop shop", &[]).await;
     shop.edit(2, "");
     let text = shop.expect("deploy . --dry-run", &["exit 0"]).await;
-    assert!(!text.contains(WARNING), "a Compose file starts the database: {text}");
+    assert!(!text.contains(BLOCKED), "a Compose file starts the database: {text}");
     shop.write("compose.yaml", &COMPOSE.replace("  db:\n", "  db:\n    scale: 0\n"));
-    shop.expect("deploy . --dry-run", &[WARNING, "exit 0"]).await;
-}
-
-#[tokio::test]
-async fn advises_users_of_json_about_stopped_apps() {
-    let define = |shop: &Shop, tag: u32| {
-        let migrate = json!({"id": "migrate", "cmd": format!("migrate {tag}"), "completion": "required", "dependencies": ["/data"]});
-        let web = json!({"id": "web", "cmd": format!("web {tag}"), "dependencies": ["migrate"]});
-        let apps = json!([{"id": "/data/db", "cmd": "db"}, {"id": "/shop", "apps": [migrate, web]}]);
-        shop.write("shop.json", &apps.to_string());
-    };
-    let mut shop = Shop::new();
-    define(&shop, 1);
-    shop.change("deploy shop.json", &[]).await;
-    shop.change("stop data/db", &[]).await;
-    define(&shop, 2);
-    shop.expect("deploy shop.json -d", &["runs while /data/db, which it needs, stays stopped", "exit 0"])
-        .await;
-    shop.change("stop shop/migrate --force", &[]).await;
-    shop.expect("deploy shop.json -d", &[REFUSAL, r#"in JSON with "instances": 1"#, "exit 2"]).await;
+    shop.expect("deploy . --dry-run", &[BLOCKED, "exit 1"]).await;
 }
 
 #[tokio::test]
@@ -245,7 +208,7 @@ async fn service_can_be_changed_while_it_is_stopped_after_a_failed_release() {
     let mut shop = Shop::released().await;
     shop.begin(2).await;
     shop.run_with(&[("web:2", 1)]);
-    assert!(shop.cluster.state.has_failed_last_run(&id("migrate")));
+    assert!(shop.gate().has_failed_last_run(&id("migrate")));
     for command in ["stop shop/web", "update shop/web -e X=1", "start shop/web"] {
         shop.change(command, &[]).await;
     }

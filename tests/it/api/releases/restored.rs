@@ -1,12 +1,12 @@
 //! A rollback takes a migration for done only if it has succeeded on the present data.
 
-use platformd::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use platformd::planner::recoveries::{RecoveryStep, next_step};
 use platformd::state::{Recovery, RecoveryChange};
 
 use super::*;
 
 impl Shop {
-    /// Returns when the migration may start on the restored data.
+    /// Returns just after the switch.
     fn restore(&mut self) {
         let cluster = &mut self.cluster;
         let volume = cluster.state.persistent_volumes(None).remove(0);
@@ -19,20 +19,11 @@ impl Shop {
             let step = next_step(&cluster.state, row, cluster.now());
             let RecoveryStep::Record(change) = step else { panic!("{step:?}") };
             cluster.record(vec![change.into()]);
-            cluster.settle();
+            if !cluster.state.recoveries.running.is_empty() {
+                cluster.settle();
+            }
         }
-        assert!(cluster.state.recoveries.held_apps.contains(&id("migrate")));
-        self.release_until("migrate");
-    }
-
-    fn release_until(&mut self, service: &str) {
-        let cluster = &mut self.cluster;
-        while cluster.state.recoveries.held_apps.contains(&id(service)) {
-            cluster.settle();
-            let changes: Vec<Command> = plan_starts(&cluster.state).into_iter().map(Into::into).collect();
-            assert!(!changes.is_empty());
-            cluster.record(changes);
-        }
+        assert!(!self.gate().has_finished(&id("migrate")));
     }
 }
 
@@ -41,12 +32,13 @@ async fn rollback_just_after_a_restore_runs_the_migration() {
     let mut shop = Shop::released().await;
     shop.release(2, "").await;
     shop.restore();
-    shop.expect("rollback shop -d", &["gets its old definition, and runs"]).await;
-    shop.release_until("web");
+    shop.expect("rollback shop -d", &["gets its old definition, which has yet to run"]).await;
     shop.settle(None);
     assert_eq!((shop.spec("migrate").image(), shop.started("migrate").len()), (Some("web:1"), 1));
 
-    shop.change("rollback shop --to 2", &["does not run"]).await;
+    shop.change("rollback shop --to 2", &["has yet to run"]).await;
+    assert!(shop.gate().has_finished(&id("migrate")));
+    shop.change("rollback shop --to 1", &["does not run"]).await;
     assert_eq!(shop.started("migrate"), []);
 }
 

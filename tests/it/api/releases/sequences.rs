@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use platformd::domain::TaskId;
+use platformd::domain::{DataVerdict, TaskId};
 use platformd::state::{DeploymentOutcome, InstanceRow};
 use platformd::testkit::simulated_agent_updates;
 use rand::rngs::StdRng;
@@ -19,6 +19,9 @@ const ACTIONS_PER_SEED: usize = 18;
 const ACTIONS_PER_RELEASE: usize = 6;
 
 const ROUNDS_TO_SETTLE: usize = 80;
+
+/// A deployment also fails if another command takes away what it needs.
+const BLOCKED: [&str; 3] = ["cannot start, since", "is older than the version", "has not run, since"];
 
 const NAMES: [&str; 5] = ["db", "migrate", "seed", "web", "worker"];
 const MIGRATIONS: [&str; 2] = ["migrate", "seed"];
@@ -170,12 +173,10 @@ struct Sequence {
     moves_data: bool,
     /// The one in which the database has last started.
     directory: u32,
-    /// Each migration, with each directory on which it has succeeded.
-    migrated: BTreeSet<(AppId, u32)>,
-    /// Those that have not succeeded since a purge. A rollback runs them in an earlier version.
-    lack_first_run: BTreeSet<AppId>,
-    /// The worker needs the migration only through the web app, so deleting that ends its wait.
-    was_web_deleted: bool,
+    /// By migration and directory: the highest tag that has succeeded.
+    migrated: BTreeMap<(AppId, u32), u32>,
+    /// The directory on which each migration has last begun.
+    begun_on: BTreeMap<AppId, u32>,
     history: Vec<String>,
     /// The tags in the files.
     tag: u32,
@@ -188,14 +189,8 @@ struct Sequence {
     delay: (AppId, usize),
     /// The images of migrations.
     succeeded: BTreeSet<String>,
-    /// Those that a service may start without, since a warning has said so.
-    excused: BTreeSet<String>,
-    /// The last version of each service that has worked on the data. A warning removes it.
-    last_on_data: BTreeMap<AppId, u32>,
-    /// Whether a warning has said so. A migration without a limit also starts while another deployment changes its database.
-    may_lose_db: bool,
-    /// The highest tag of each migration that was launched.
-    newest_run: BTreeMap<AppId, u32>,
+    /// By service and directory: the last version that has worked on the data. A warning to the user removes it.
+    last_on_data: BTreeMap<(AppId, u32), u32>,
 }
 
 fn tag_of(image: &str) -> u32 {
@@ -219,9 +214,8 @@ impl Sequence {
             is_json: seed % 2 == 1,
             moves_data: seed % 4 >= 2,
             directory: 0,
-            migrated: BTreeSet::new(),
-            lack_first_run: BTreeSet::new(),
-            was_web_deleted: false,
+            migrated: BTreeMap::new(),
+            begun_on: BTreeMap::new(),
             history: Vec::new(),
             failed: BTreeSet::new(),
             tag: 0,
@@ -230,10 +224,7 @@ impl Sequence {
             launched: BTreeSet::new(),
             delay: (id("db"), 0),
             succeeded: BTreeSet::new(),
-            excused: BTreeSet::new(),
             last_on_data: BTreeMap::new(),
-            may_lose_db: false,
-            newest_run: BTreeMap::new(),
         };
         Some((sequence.play(actions).await.err()?, sequence.history.clone()))
     }
@@ -297,7 +288,6 @@ impl Sequence {
                 if self.shop.expect(&line, &[]).await.ends_with("exit 0") {
                     self.history.push("  the volume is purged".to_owned());
                     self.migrated.clear();
-                    self.lack_first_run = MIGRATIONS.map(id).into();
                     self.last_on_data.clear();
                 }
                 self.command(&format!("start {stopped} --force")).await
@@ -336,11 +326,8 @@ impl Sequence {
 
     async fn command(&mut self, line: &str) -> Result<(), String> {
         let line = line.replace("deploy .", if self.is_json { "deploy shop.json" } else { "deploy ." });
-        self.may_lose_db &=
-            !self.is_migrating() || self.shop.cluster.state.app_deployments(&id("db")).next().is_some();
         let text = self.shop.expect(&format!("{line} -d --yes"), &[]).await;
         self.read(&text);
-        self.was_web_deleted |= !self.shop.has("web");
         let is_clear =
             ["exit 0", "exit 1", "exit 2"].iter().any(|end| text.ends_with(end)) && !text.contains("--help");
         is_clear.then_some(()).ok_or(format!("'{line}' has a wrong flag or an unexpected exit code"))
@@ -372,14 +359,7 @@ impl Sequence {
     fn read(&mut self, response: &str) {
         let warnings = ["writes data, which stays as it is", "runs in an earlier version"];
         self.last_on_data
-            .retain(|app, _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
-        self.may_lose_db |= response.contains("/shop/db would go down");
-        for migration in MIGRATIONS {
-            if response.contains(&format!("starts without its migration {}, which is stopped", id(migration)))
-            {
-                self.excused.insert(format!("{migration}:{}", self.tag));
-            }
-        }
+            .retain(|(app, _), _| !warnings.iter().any(|it| response.contains(&format!("{app} {it}"))));
         let lines = response.lines().filter(|line| !line.ends_with(" started"));
         self.history.extend(lines.map(|line| format!("  | {line}")));
     }
@@ -396,55 +376,48 @@ impl Sequence {
     fn fail(&mut self, row: &InstanceRow) {
         self.history.push(format!("  {} fails", self.image(row)));
         self.failed.insert(self.image(row));
-        self.shop.end(row, TaskState::Failed, 1);
+        let verdict =
+            if self.converts(&self.image(row)) { DataVerdict::Changed } else { DataVerdict::Unchanged };
+        self.shop.end_with(row, TaskState::Failed, 1, verdict);
+    }
+
+    fn converts(&self, image: &str) -> bool {
+        !self.broken.contains(image) || tag_of(image).is_multiple_of(2)
     }
 
     fn pass(&mut self, rounds: usize) -> Result<(), String> {
         self.history.push(format!("  {rounds} rounds pass"));
-        let has_failed = |it: &Self| it.defined_images().iter().any(|image| it.failed.contains(image));
-        let mut may_be_stuck = rounds < ROUNDS_TO_SETTLE;
         for _ in 0..rounds {
-            let (may_fail, running) = (has_failed(self), self.shop.cluster.state.deployments.clone());
-            // After a cancel, an instance may still have a version that fails. Others may wait for it.
-            may_be_stuck |= may_fail
-                || self
-                    .shop
-                    .cluster
-                    .state
-                    .instances
-                    .values()
-                    .any(|row| self.broken.contains(&self.image(row)));
+            let may_fail = self.defined_images().iter().any(|image| self.failed.contains(image));
+            let running = self.shop.cluster.state.deployments.clone();
             let had_db = !self.shop.is_stopping("db") && self.is_migrating();
             self.shop.step();
-            if had_db && self.shop.is_stopping("db") && self.is_migrating() && !self.may_lose_db {
-                return Err("the database stops under a migration without a warning".to_owned());
+            if had_db && self.shop.is_stopping("db") && self.is_migrating() {
+                return Err("the database stops under a migration".to_owned());
             }
             let ended = self.shop.cluster.state.ended_deployments.values();
             for ended in ended.filter(|it| running.contains(&it.deployment.id)) {
                 self.history.push(format!("  a deployment ends: {:?}", ended.outcome));
-                if matches!(ended.outcome, DeploymentOutcome::Failed { .. }) && !may_fail {
+                let is_blocked = |reason: &str| BLOCKED.iter().any(|it| reason.contains(it));
+                if matches!(&ended.outcome, DeploymentOutcome::Failed { reason } if !may_fail && !is_blocked(reason))
+                {
                     return Err("a deployment fails although none of its tasks has".to_owned());
                 }
             }
             self.check_launches()?;
             self.run_tasks();
         }
-        // After a purge, apps start in order. A migration also waits for a database that is stopped.
+        // As in Marathon, a deployment without a version to go back to goes on while its tasks fail.
         let state = &self.shop.cluster.state;
-        may_be_stuck |= !state.recoveries.held_apps.is_empty() && self.shop.spec("db").instances == 0;
-        let is_done = may_be_stuck || self.shop.cluster.state.deployments.is_empty();
-        is_done
-            .then_some(())
-            .ok_or("a deployment does not end although none of its tasks has failed".to_owned())
+        let keeps_failing =
+            state.instances.values().any(|row| !row.has_failed && self.broken.contains(&self.image(row)));
+        let is_done = rounds < ROUNDS_TO_SETTLE || keeps_failing || state.deployments.is_empty();
+        is_done.then_some(()).ok_or("a deployment does not end although no task keeps failing".to_owned())
     }
 
     fn is_migrating(&self) -> bool {
         let runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
         runs.into_iter().any(|row| row.task.unwrap().status.state == TaskState::Running)
-    }
-
-    fn may_do_without(&self, migration: &str) -> bool {
-        self.succeeded.contains(migration) || self.excused.contains(migration)
     }
 
     fn check_launches(&mut self) -> Result<(), String> {
@@ -456,30 +429,24 @@ impl Sequence {
             self.history.push(format!("  {image} is launched"));
             let (service, tag) = (image.split(':').next().unwrap(), tag_of(&image));
             let needed = match service {
-                "worker" if self.was_web_deleted => &[],
                 "web" | "worker" => &MIGRATIONS[..],
                 "seed" => &MIGRATIONS[..1],
                 _ => &[],
             };
-            if !needed.iter().all(|migration| self.may_do_without(&format!("{migration}:{tag}"))) {
+            if !needed
+                .iter()
+                .all(|migration| self.migrated.get(&(id(migration), self.directory)) >= Some(&tag))
+            {
                 return Err(format!("{service} starts without its migration"));
             }
-            if self.last_on_data.get(&row.app).is_some_and(|last| tag < *last) {
+            let directory = if service == "db" && self.moves_data { tag } else { self.directory };
+            if self.last_on_data.get(&(row.app.clone(), directory)).is_some_and(|last| tag < *last) {
                 return Err(format!("{service} goes back without a warning"));
             }
             if MIGRATIONS.contains(&service) {
-                let is_first_run = self.lack_first_run.contains(&row.app);
-                self.last_on_data.extend((!is_first_run).then(|| (row.app.clone(), tag)));
-                self.may_lose_db = self.is_json;
-                self.newest_run.entry(row.app.clone()).and_modify(|it| *it = tag.max(*it)).or_insert(tag);
-                let mut runs = MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration));
-                // One that a user has taken back by itself waits for no other, as the manual says.
-                let is_left_over = |other: InstanceRow| {
-                    let other_tag = tag_of(&self.image(&other));
-                    other_tag < tag && self.newest_run.get(&other.app) == Some(&other_tag)
-                };
-                if runs.any(is_left_over) {
-                    return Err(format!("{service} runs beside an earlier migration"));
+                self.begun_on.insert(row.app.clone(), directory);
+                if MIGRATIONS.iter().flat_map(|migration| self.shop.live(migration)).count() > 1 {
+                    return Err(format!("{service} runs beside another migration"));
                 }
             }
             let mut rivals = self.shop.live(service);
@@ -504,6 +471,12 @@ impl Sequence {
                     if row.app == id("db") && row.is_counted() && self.moves_data {
                         self.directory = tag_of(&image);
                     }
+                    // Every other broken database changes its files before it fails.
+                    if self.begun_on.contains_key(&row.app) || (row.app == id("db") && self.converts(&image))
+                    {
+                        let directory = self.begun_on.get(&row.app).copied().unwrap_or(self.directory);
+                        self.last_on_data.insert((row.app.clone(), directory), tag_of(&image));
+                    }
                     continue;
                 } else if row.app == self.delay.0 && self.delay.1 > 0 {
                     continue;
@@ -512,12 +485,9 @@ impl Sequence {
                     continue;
                 } else if next == TaskState::Finished {
                     self.succeeded.insert(image.clone());
-                    self.migrated.insert((row.app.clone(), self.directory));
-                    if self.lack_first_run.remove(&row.app) {
-                        self.last_on_data.insert(row.app.clone(), tag_of(&image));
-                    }
-                } else if next == TaskState::Running && row.app == id("db") {
-                    self.last_on_data.insert(row.app.clone(), tag_of(&image));
+                    let migrated =
+                        self.migrated.entry((row.app.clone(), self.begun_on[&row.app])).or_default();
+                    *migrated = tag_of(&image).max(*migrated);
                 }
                 self.history.push(format!("  {image}: {next:?}"));
             }
@@ -529,13 +499,12 @@ impl Sequence {
         let api = self.shop.api();
         for migration in MIGRATIONS {
             let list = api.get(&format!("/v1/apps?app=/shop/{migration}")).await.expect_status(200).json();
-            let has_succeeded = self.succeeded.contains(self.shop.spec(migration).image().unwrap());
+            let tag = tag_of(self.shop.spec(migration).image().unwrap());
             let is_finished = list["apps"][0]["status"].as_str().unwrap() == "finished";
-            if is_finished && !has_succeeded {
-                return Err(format!("{migration} shows as finished, but has not succeeded"));
-            }
-            if is_finished && !self.migrated.contains(&(id(migration), self.directory)) {
-                return Err(format!("{migration} shows as finished, but has not run on this directory"));
+            if is_finished && self.migrated.get(&(id(migration), self.directory)) < Some(&tag) {
+                return Err(format!(
+                    "{migration} shows as finished, but has not succeeded on this directory"
+                ));
             }
         }
         let project = api.get("/v1/projects/shop").await.expect_status(200).json();
@@ -546,7 +515,8 @@ impl Sequence {
                 let image = version.unwrap().1.spec.image().unwrap();
                 let is_changed = release["changed"].as_array().unwrap().contains(&json!(app));
                 let is_running = self.shop.cluster.state.has_running_migration(&app);
-                if is_changed && !is_running && self.failed.contains(image) && !self.may_do_without(image) {
+                if is_changed && !is_running && self.failed.contains(image) && !self.succeeded.contains(image)
+                {
                     return Err(format!(
                         "release {} is restorable, but {image} has only failed",
                         release["number"]

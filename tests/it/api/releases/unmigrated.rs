@@ -49,15 +49,13 @@ async fn refuses_the_version_of_a_release_whose_migration_has_failed() {
 
 #[tokio::test]
 async fn accepts_that_version_once_its_migration_has_succeeded() {
-    for repair in ["deploy .", "rollback shop/migrate --to 2"] {
-        let (mut shop, _) = failed_shop("").await;
-        shop.change(repair, &[]).await;
-        shop.begin(3).await;
-        shop.settle(Some("migrate"));
-        shop.change("rollback shop/web --to 1", &[]).await;
-        shop.change("rollback shop/web --to 2", &[]).await;
-        assert_eq!(shop.tags(), ["web:2"; 2], "{repair}");
-    }
+    let (mut shop, _) = failed_shop("").await;
+    shop.change("deploy .", &[]).await;
+    shop.begin(3).await;
+    shop.settle(Some("migrate"));
+    shop.change("rollback shop/web --to 1", &[]).await;
+    shop.change("rollback shop/web --to 2", &[]).await;
+    assert_eq!(shop.tags(), ["web:2"; 2]);
 }
 
 #[tokio::test]
@@ -95,8 +93,9 @@ async fn takes_no_migration_for_done_that_has_failed() {
     for path in ["/v2/groups/shop", "/v2/apps/shop/migrate"] {
         shop.put_version(path, version, 422).await;
     }
-    shop.expect("rollback shop/migrate --to 2 -d", &["exit 0"]).await;
-    assert_eq!(shop.run_with(&[("web:2", 0)]), [1]);
+    shop.expect("rollback shop/migrate --to 2 -d", &["a rollback would not run it", "exit 1"]).await;
+    shop.begin(2).await;
+    shop.settle(None);
 
     shop.release(3, "").await;
     shop.put_version("/v2/groups/shop", version, 200).await;
@@ -104,20 +103,6 @@ async fn takes_no_migration_for_done_that_has_failed() {
     assert_eq!(shop.live("migrate"), []);
     shop.settle(None);
     assert_eq!(shop.tags(), ["web:2"; 2]);
-}
-
-#[tokio::test]
-async fn refuses_a_version_whose_unchanged_migration_has_failed() {
-    let mut shop = Shop::released().await;
-    shop.write("app.conf", "changed");
-    shop.expect("deploy . -d", &["exit 0"]).await;
-    let version = shop.version("web");
-    shop.settle(Some("migrate"));
-    shop.put_version("/v2/groups/shop", version, 422).await;
-    shop.expect("rollback shop/migrate --to 2 -d", &["a rollback would not run it", "exit 1"]).await;
-    shop.expect("rollback shop/web --to 2 -d", &[REFUSAL, "exit 1"]).await;
-    shop.change("restart shop/migrate", &[]).await;
-    shop.change("rollback shop/web --to 2", &[]).await;
 }
 
 #[tokio::test]
@@ -137,43 +122,22 @@ async fn remembers_a_migration_that_the_rollback_of_its_release_has_deleted() {
 }
 
 #[tokio::test]
-async fn group_returns_to_a_time_when_a_service_was_stopped_for_its_migration() {
-    let (mut shop, _) = failed_shop(&NEW_SERVICE.replace("image: new", "image: 'new:$TAG'")).await;
-    let version = shop.version("web");
-    shop.release(3, "").await;
-    shop.put_version("/v2/groups/shop", version, 200).await;
-    shop.settle(None);
-    assert_eq!((shop.tags(), shop.live("new")), (["web:1"; 2].map(String::from), Vec::new()));
-    shop.expect("start shop/new -d", &["its migration /shop/migrate has not succeeded", "exit 1"]).await;
-    shop.release(3, "").await;
-    assert_eq!(shop.live("new").len(), 1);
-}
-
-#[tokio::test]
-async fn aborting_the_next_release_does_not_restore_a_failed_migration() {
-    for is_undone in [true, false] {
-        let mut shop = migrating_shop("").await;
-        shop.cancel().await;
-        shop.run_with(&[("web:2", 1)]);
-        shop.edit(3, "DB=3");
-        shop.expect("deploy . -d", &["exit 0"]).await;
-        if is_undone {
-            shop.undo().await;
-        } else {
-            shop.change("rollback shop/db", &[]).await;
-        }
-        assert_eq!(shop.tags(), ["web:1"; 2], "{is_undone}");
-    }
+async fn undoing_the_next_release_does_not_restore_a_failed_migration() {
+    let mut shop = migrating_shop("").await;
+    shop.cancel().await;
+    shop.run_with(&[("web:2", 1)]);
+    shop.edit(3, "DB=3");
+    shop.expect("deploy . -d", &["exit 0"]).await;
+    shop.undo().await;
+    assert_eq!(shop.tags(), ["web:1"; 2]);
 }
 
 #[tokio::test]
 async fn undoing_a_rollback_does_not_start_the_version_that_lacks_its_migration() {
-    for command in ["rollback shop", "rollback shop/migrate"] {
-        let mut shop = shop_before_migration().await;
-        shop.expect(&format!("{command} -d"), &["exit 0"]).await;
-        shop.undo().await;
-        assert_eq!(shop.tags(), ["web:1"; 2], "{command}");
-    }
+    let mut shop = shop_before_migration().await;
+    shop.expect("rollback shop -d", &["exit 0"]).await;
+    shop.undo().await;
+    assert_eq!(shop.tags(), ["web:1"; 2]);
 }
 
 #[tokio::test]

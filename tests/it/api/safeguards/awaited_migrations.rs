@@ -128,6 +128,7 @@ async fn instance_keeps_its_version_on_another_volume() {
     let volumes = [&old.id, &volume].map(|id| StoredVolume::new(id.clone())).to_vec();
     shop.0.record(Command::RecordVolumes { agent: agent.clone(), volumes });
     shop.0.record(Command::AttachVolume { agent, volume: volume.clone(), replace: Some(old.id.clone()) });
+    shop.run(&["migrate"]);
     let new = shop.0.state().instances.get(&volume).unwrap().clone();
     assert!(new.is_counted() && new.version == old.version, "{new:?}");
 }
@@ -167,7 +168,8 @@ async fn new_app_does_not_start_after_a_migration_without_a_limit_was_rolled_bac
         shop.fail("migrate");
     }
     shop.run(&[]);
-    assert!(shop.failures().contains("/shop/web is not started"), "{}", shop.failures());
+    expect_part(shop.failures(), "/shop/migrate failed");
+    assert_eq!(shop.status("web").await, "pending");
     assert_eq!(shop.task("web"), None);
 }
 
@@ -195,10 +197,14 @@ async fn token_that_does_not_cover_the_migration_cannot_start_the_app_before_it(
     shop.0.post("/v1/definitions", json!({"definitions": [group]})).await.expect_status(200);
     shop.start("migrate");
     shop.cancel().await;
+    shop.0
+        .put("/v2/apps/shop/migrate?accept=interruptsMigration", json!({"instances": 0}))
+        .await
+        .expect_status(200);
 
     let service = ClusterService::new(shop.0.store.clone(), shop.0.clock.clone(), Default::default());
     let access = Access { role: AccessRole::Deployer, scope: Scope::parse("/shop/front").ok() };
     let options = WriteOptions { caller: Caller { access, ..Caller::default() }, ..WriteOptions::default() };
     let refusal = service.edit_apps(vec![(id("front/web"), Edit::Restart)], options).await.unwrap_err();
-    assert!(refusal.to_string().contains("a migration that you may not change"), "{refusal}");
+    assert!(refusal.to_string().contains("a migration in another group is stopped"), "{refusal}");
 }

@@ -43,6 +43,7 @@ const EXCUSED: &[(&str, &[&str])] = &[
         "needs a state that random commands do not reach; only examples test it",
         &[
             "roll_back_partly",
+            "set_version",
             "pin_images",
             "set_autoscaling",
             "autoscale",

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::domain::{BackupPolicy, Blob, Digest, FileContent, KeepRule, StoredVolume, Volume, VolumeContent};
-use crate::planner::recoveries::{RecoveryStep, next_step, plan_starts};
+use crate::planner::recoveries::{RecoveryStep, ended_losses, next_step};
 use crate::planner::volume_backups::plan_backups;
 use crate::planner::volume_moves::plan_move;
 use crate::state::{
@@ -96,7 +96,7 @@ fn recovery_step(state: &ClusterState, agent: AgentId, b: u8, c: u8) -> Option<C
     let change = match (state.recoveries.running.values().next(), b % 16) {
         (_, 0) => RecoveryChange::RecordLoss(vec![(present.agent, present.instance)]),
         (_, 1) => RecoveryChange::RecordRestore(present.instance),
-        (_, 2 | 3) => plan_starts(state).pop()?,
+        (_, 2 | 3) => ended_losses(state)?,
         (None, _) => {
             let volume =
                 InstanceId::new_id(&present.app, uuid::Uuid::from_u128(9_000 + u128::from(state.index)));

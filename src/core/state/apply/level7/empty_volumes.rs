@@ -5,16 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::recoveries::hold_apps;
+use super::held_apps::hold_apps;
 use crate::domain::{AppId, Level, VOLUME_PATHS_MAX};
+use crate::state::apply::order::has_own_volumes;
 use crate::state::{ClusterState, StartDeployment};
 
-/// Call this after a project, or an instance of an app, has given up its volume.
-pub(super) fn record_end(state: &mut ClusterState, owner: &AppId) {
-    // A replica gets its data from the others.
-    if state.level() < Level::V0_4 || has_own_volumes(state, owner) {
-        return;
-    }
+pub(in crate::state::apply) fn record_end(state: &mut ClusterState, owner: &AppId) {
     let migrations: Vec<AppId> = state.migrations_on_volume(owner).cloned().collect();
     if state.apps_of_volume(owner).iter().all(|it| it.is_migration()) {
         migrations.iter().for_each(|migration| remember(state, migration, owner));
@@ -24,11 +20,11 @@ pub(super) fn record_end(state: &mut ClusterState, owner: &AppId) {
 }
 
 /// Call this before the changes of a deployment, which may also delete the apps between a migration and its database.
-pub(super) fn record_deletions(state: &mut ClusterState, start: &StartDeployment) {
+pub(in crate::state::apply) fn record_deletions(state: &mut ClusterState, start: &StartDeployment) {
     let deleted = start.changes.iter().filter(|change| change.content.is_none()).map(|change| &change.app);
     let is_resident = |app: &&AppId| state.current(app).is_some_and(|it| it.spec.is_resident());
     let owners: Vec<&AppId> = deleted.filter(is_resident).collect();
-    if state.level() < Level::V0_4 || owners.is_empty() {
+    if state.level() != Level::V0_4 || owners.is_empty() {
         return;
     }
     for migration in state.migrations().cloned().collect::<Vec<AppId>>() {
@@ -41,7 +37,7 @@ pub(super) fn record_deletions(state: &mut ClusterState, start: &StartDeployment
 }
 
 /// Call this after the changes of a deployment.
-pub(super) fn record_returns(state: &mut ClusterState, start: &StartDeployment) {
+pub(in crate::state::apply) fn record_returns(state: &mut ClusterState, start: &StartDeployment) {
     let migrations = state.migrations_on_new_volumes(&start.changes);
     let owners: BTreeSet<AppId> = migrations.into_iter().map(|(_, owner)| owner.clone()).collect();
     for owner in &owners {
@@ -54,7 +50,7 @@ pub(super) fn record_returns(state: &mut ClusterState, start: &StartDeployment) 
 }
 
 /// A migration that mounts the volume of its project makes a new one by itself.
-pub(super) fn record_success(state: &mut ClusterState, migration: &AppId) {
+pub(in crate::state::apply) fn record_success(state: &mut ClusterState, migration: &AppId) {
     if let Some(project) = migration.project().filter(|project| state.project_volumes.contains(project))
         && let Some(row) = state.apps.get_mut(migration)
     {
@@ -62,17 +58,13 @@ pub(super) fn record_success(state: &mut ClusterState, migration: &AppId) {
     }
 }
 
-pub(super) fn forget(state: &mut ClusterState, owner: &AppId) {
+pub(in crate::state::apply) fn forget(state: &mut ClusterState, owner: &AppId) {
     let rows = state.apps.values().filter(|row| row.moves.emptied.contains(owner));
     for migration in rows.map(|row| row.id.clone()).collect::<Vec<AppId>>() {
         if let Some(row) = state.apps.get_mut(&migration) {
             row.moves.emptied.remove(owner);
         }
     }
-}
-
-fn has_own_volumes(state: &ClusterState, app: &AppId) -> bool {
-    state.app_instances(app).any(|row| row.has_volumes && state.has_app(row))
 }
 
 fn remember(state: &mut ClusterState, migration: &AppId, owner: &AppId) {

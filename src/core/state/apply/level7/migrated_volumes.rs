@@ -6,13 +6,16 @@ use crate::state::ClusterState;
 
 impl ClusterState {
     /// Reads every app.
-    pub(super) fn migrations(&self) -> impl Iterator<Item = &AppId> {
+    pub(in crate::state::apply) fn migrations(&self) -> impl Iterator<Item = &AppId> {
         let apps = self.apps.values().map(|row| &row.id);
         apps.filter(|app| self.current(app).is_some_and(AppVersion::is_migration))
     }
 
     /// Reads every app.
-    pub(super) fn migrations_on_volume<'a>(&'a self, owner: &'a AppId) -> impl Iterator<Item = &'a AppId> {
+    pub(in crate::state::apply) fn migrations_on_volume<'a>(
+        &'a self,
+        owner: &'a AppId,
+    ) -> impl Iterator<Item = &'a AppId> {
         self.migrations().filter(|migration| self.is_migration_on_volume(migration, owner))
     }
 
@@ -20,7 +23,7 @@ impl ClusterState {
     ///
     /// One of another group must name a service with the volume, or its group. If it only needs such a service through
     /// other apps, it is probably about a database of its own.
-    pub(super) fn is_migration_on_volume(&self, migration: &AppId, owner: &AppId) -> bool {
+    pub(in crate::state::apply) fn is_migration_on_volume(&self, migration: &AppId, owner: &AppId) -> bool {
         let Some(current) = self.current(migration) else { return false };
         let is_app = self.apps.contains(owner);
         if is_app && migration.parent() == owner.parent() {

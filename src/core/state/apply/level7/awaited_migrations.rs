@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::instances::upgrade_pending;
 use crate::domain::{ActionKind, AppId, AppVersion, Level, SpecVersion};
+use crate::state::apply::instances::upgrade_pending;
 use crate::state::{ClusterState, StartDeployment};
 
 /// Lets the apps of a deployment wait for its migrations. Those that a rollback restores have done their work before.
-pub(super) fn record(state: &mut ClusterState, start: &StartDeployment) {
-    if start.is_rollback || state.level() < Level::V0_4 {
+pub(in crate::state::apply) fn record(state: &mut ClusterState, start: &StartDeployment) {
+    if start.is_rollback || state.level() != Level::V0_4 {
         return;
     }
     record_stopped(state, start);
@@ -53,7 +53,7 @@ fn record_stopped(state: &mut ClusterState, start: &StartDeployment) {
 }
 
 /// Lets a stopped app wait again for the migrations that its restored configuration has lacked.
-pub(super) fn restore(state: &mut ClusterState, app: &AppId, config: SpecVersion) {
+pub(in crate::state::apply) fn restore(state: &mut ClusterState, app: &AppId, config: SpecVersion) {
     let lacked = state.lacked_migrations(app, config);
     if !lacked.is_empty()
         && state.current(app).is_some_and(|current| current.spec.instances == 0)
@@ -64,7 +64,7 @@ pub(super) fn restore(state: &mut ClusterState, app: &AppId, config: SpecVersion
 }
 
 /// Ends all waits of an app.
-pub(super) fn release(state: &mut ClusterState, app: &AppId) {
+pub(in crate::state::apply) fn release(state: &mut ClusterState, app: &AppId) {
     if state.awaits_migration(app)
         && let Some(row) = state.apps.get_mut(app)
     {
@@ -74,7 +74,7 @@ pub(super) fn release(state: &mut ClusterState, app: &AppId) {
 }
 
 /// Ends the waits for a migration that has finished, was deleted, or is no longer one.
-pub(super) fn release_dependents(state: &mut ClusterState, migration: &AppId) {
+pub(in crate::state::apply) fn release_dependents(state: &mut ClusterState, migration: &AppId) {
     let is_migration = state.current(migration).is_some_and(AppVersion::is_migration);
     if is_migration && !state.has_app_finished(migration) {
         return;

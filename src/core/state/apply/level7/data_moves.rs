@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use crate::domain::{AppId, InstanceId, Level, VOLUME_PATHS_MAX};
 use crate::state::{ClusterState, replacing_directories};
 
-pub(super) fn record_start(state: &mut ClusterState, instance: &InstanceId) {
-    let row = state.instances.get(instance).filter(|row| row.is_counted() && state.level() >= Level::V0_4);
+pub(in crate::state::apply) fn record_start(state: &mut ClusterState, instance: &InstanceId) {
+    let row = state.instances.get(instance).filter(|row| row.is_counted() && state.level() == Level::V0_4);
     let Some(started) = row.and_then(|row| state.app_version_of(row)).filter(|it| !it.is_migration()) else {
         return;
     };
