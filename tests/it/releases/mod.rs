@@ -4,6 +4,7 @@
 
 mod access;
 mod cluster;
+mod conversion;
 mod data;
 mod interfaces;
 mod migrations;

@@ -9,10 +9,11 @@ use std::path::Path;
 
 use platformd::raft::backup::{Backup, Survivor};
 use platformd::state::digest::digest;
-use platformd::state::{ClusterState, LogEntry, apply, codec};
+use platformd::state::{ClusterState, Command, LogEntry, apply, codec};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::conversion::converts;
 use super::{recording, unpack};
 
 /// About as many digests are taken of each log, the last one at its end. Each encodes the whole state.
@@ -24,17 +25,19 @@ type Log = Vec<(u64, Option<LogEntry>)>;
 /// `golden/releases/README.md` says how these were recorded.
 pub fn replays_sequences(release: &str) {
     let dir = unpack(release, "sequences.tar.xz");
-    let (mut lines, mut different) = (Vec::new(), Vec::new());
+    let (mut lines, mut different, mut converted) = (Vec::new(), Vec::new(), 0);
     for seed in (0..).take_while(|seed| dir.path().join(format!("{seed}.log")).exists()) {
         let bytes = fs::read(dir.path().join(format!("{seed}.log"))).unwrap();
         let entries = frames(&bytes, 4).map(|frame| Some(codec::decode_entry(frame).unwrap()));
-        let mut state = ClusterState::default();
-        lines.extend(replay(&format!("seed {seed}"), &mut state, &(1..).zip(entries).collect()));
+        let (mut state, log): (ClusterState, Log) = (ClusterState::default(), (1..).zip(entries).collect());
+        lines.extend(replay(&format!("seed {seed}"), &mut state, &log));
+        converted += converts_at_each_request(&format!("seed {seed}"), &log);
         if state != Backup::load(&dir.path().join(format!("{seed}.backup"))).unwrap().state {
             different.push(seed);
         }
     }
     compare(&recording(release, "replayed-sequences.txt"), &lines, different.is_empty());
+    assert!(converted > 20, "only {converted} settled states");
     assert!(different.is_empty(), "seeds {different:?} end in another state than in {release}");
 }
 
@@ -56,6 +59,23 @@ pub fn replays_log(release: &str) {
     let is_same = state == expected;
     compare(&recording(release, "replayed-log.txt"), &lines, is_same);
     assert!(is_same, "the log ends in another state than in {release}");
+    converts("the log", &state);
+}
+
+/// Returns the number of settled states.
+fn converts_at_each_request(name: &str, log: &Log) -> usize {
+    let (mut state, mut settled) = (ClusterState::default(), 0);
+    for (index, entry) in log.iter().filter_map(|(index, entry)| Some((index, entry.as_ref()?))) {
+        if entry
+            .commands
+            .iter()
+            .any(|it| matches!(it, Command::StartDeployment(start) if start.origin.is_some()))
+        {
+            settled += usize::from(converts(&format!("{name}, before entry {index}"), &state));
+        }
+        apply(&mut state, *index, entry);
+    }
+    settled + usize::from(converts(name, &state))
 }
 
 /// Returns a line for each refused command and each checkpoint.

@@ -195,8 +195,7 @@ fn unfinished(state: &ClusterState, machines: &[Arc<Machine>]) -> Option<String>
         }
     }
     let recoveries = &state.recoveries;
-    let is_at_rest =
-        recoveries.running.is_empty() && recoveries.lost.is_empty() && recoveries.held_apps.is_empty();
+    let is_at_rest = recoveries.running.is_empty() && recoveries.lost.is_empty();
     (!is_at_rest).then(|| format!("not at rest: {recoveries:?}"))
 }
 

@@ -1,4 +1,4 @@
-//! Two operators release a project and roll it back under faults. No instance has the image of one release and the file of
+//! Two operators release a project, cancel that and roll it back under faults. No instance has the image of one release and the file of
 //! another, no migration runs twice, a long one finishes, and the database never restarts.
 
 use std::cell::Cell;
@@ -139,6 +139,13 @@ async fn deploy(operator: &Operator, number: u64, seconds: u64, exit_code: u8) -
 async fn change_during_faults(operator: &Operator, latest: &Cell<u64>, phase: &Cell<Phase>) {
     while phase.get() == Phase::Faults {
         latest.set(latest.get() + 1);
+        let running = operator.oracle.state().deployments.values().next().map(|it| it.id.clone());
+        if let Some(id) = running.filter(|_| draw(4) == 0) {
+            let query = ["force=true", "keepWriters=true&accept=interruptsMigration"][draw(2)];
+            operator.try_once("DELETE", &format!("/v2/deployments/{id}?{query}"), None).await;
+            pause(3_000).await;
+            continue;
+        }
         let (path, body) = match draw(8) {
             0..=2 => ("/v1/definitions", release(latest.get(), 1, 0)),
             3 => ("/v1/definitions?force=true&accept=interruptsMigration", release(latest.get(), 1, 0)),

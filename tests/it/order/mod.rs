@@ -1,0 +1,3 @@
+//! The gate for migrations and data, without the API.
+
+mod model;
