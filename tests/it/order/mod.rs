@@ -1,3 +1,4 @@
 //! The gate for migrations and data, without the API.
 
+mod limits;
 mod model;
