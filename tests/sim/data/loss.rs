@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use platformd::domain::{AppId, InstanceId};
+use platformd::policy::gate::{Blocked, Gate};
 use platformd::state::{ClusterState, RecoveryPhase};
 use serde_json::json;
 use turmoil::Sim;
@@ -240,6 +241,14 @@ async fn operate(
             }
         }
         operator.try_once("POST", "/v1/volume-recoveries?accept=revertsData", Some(&request)).await;
+    }
+    // A migration whose release was cancelled does not run by itself, not even on restored data.
+    let is_unasked = |state: &ClusterState| {
+        Gate::new(state, state.now).verdict(&id(MIGRATE)) == Blocked::NotAsked(id(MIGRATE)).into()
+    };
+    while is_unasked(&operator.oracle.state()) {
+        operator.try_once("POST", "/v1/definitions?force=true", Some(&project(4, 0))).await;
+        pause(1_000).await;
     }
     progress.phase.set(Phase::Recovered);
     Ok(())
