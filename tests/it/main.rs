@@ -48,6 +48,7 @@ mod log_end;
 #[cfg(not(feature = "sim"))]
 mod measurements;
 mod open_files;
+#[cfg(not(feature = "sim"))]
 mod order;
 #[cfg(not(feature = "sim"))]
 mod placement;

@@ -8,6 +8,7 @@
 //! * `--scenario data` runs only one of `simulation::SCENARIOS` for each seed.
 //! * `--mutant no-fsync` enables a deliberate bug; `simulation::enable_mutant` lists them. The command then succeeds
 //!   if a seed detects it.
+//! * `--model 3,1` runs no seed, but the model check of the gate with three commands and one fault, since this build is optimised.
 //!
 //! Each seed runs in its own process, because the runtime has random state that is global to a process.
 
@@ -19,6 +20,8 @@ mod frameworks;
 mod host_proxy;
 mod linearizability;
 mod locks;
+#[path = "../it/order/model.rs"]
+mod model;
 mod nights;
 mod oracle;
 mod raft_log;
@@ -57,6 +60,9 @@ fn main() -> ExitCode {
         let at = args.iter().position(|arg| arg == name)?;
         args.get(at + 1).cloned()
     };
+    if let Some(bounds) = value("--model") {
+        return check_model(&bounds);
+    }
     let variant = Variant { mutant: value("--mutant"), scenario: value("--scenario") };
     if let Some(seed) = value("--seed") {
         return run_seed(seed.parse().expect("--seed takes a number"), &variant);
@@ -177,4 +183,19 @@ fn run_many(options: &Options) -> ExitCode {
         }
     };
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn check_model(bounds: &str) -> ExitCode {
+    let bounds =
+        bounds.split_once(',').and_then(|(commands, faults)| commands.parse().ok().zip(faults.parse().ok()));
+    match model::explore(bounds.expect("--model takes the numbers of commands and faults, such as 3,1")) {
+        Ok(states) => {
+            println!("model: {states} states, no fault");
+            ExitCode::SUCCESS
+        }
+        Err(fault) => {
+            println!("FAILED model: {fault}");
+            ExitCode::FAILURE
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::SpecSource;
 use crate::domain::group::enclosing_groups;
-use crate::domain::{AppId, AppVersion, Level, ROOT_GROUP, RunSpec, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, InstanceId, Level, ROOT_GROUP, RunSpec, SpecChange, SpecVersion};
 use crate::policy::gate::Gate;
 use crate::state::{
     AppChange, ClusterState, GroupChanges, ReplacedVersion, RunOutcome, Ticket, VersionOrder,
@@ -80,10 +80,19 @@ pub fn unproven_migration<'a>(
     version: SpecVersion,
 ) -> Option<&'a AppId> {
     let order = state.order.of_version(app, version).filter(|order| !order.is_off)?;
+    // A rollback to the definition that is running lets it go on.
+    let goes_on = |id: &InstanceId| {
+        state
+            .instances
+            .get(id)
+            .is_some_and(|row| row.is_counted() && row.task.as_ref().is_some_and(|it| !it.is_stopping()))
+    };
     let is_unproven = |migration: &AppId, ticket: &Ticket| {
         let mut own =
             state.order.runs_of(migration).iter().filter(|run| run.ticket.definition == ticket.definition);
-        !own.any(|run| run.outcome == RunOutcome::Succeeded || (migration == app && !run.members.is_empty()))
+        !own.any(|run| {
+            run.outcome == RunOutcome::Succeeded || (migration == app && run.members.iter().any(goes_on))
+        })
     };
     if order.ticket.is_some_and(|ticket| is_unproven(app, &ticket)) {
         return Some(app);

@@ -46,18 +46,24 @@ fn migrations_and_upgrades_of_writers_wait_for_the_last_master() {
 }
 
 #[test]
-fn launch_of_a_migration_is_refused_if_its_database_has_changed_since_the_decision() {
-    let mut cluster = TestCluster::with_agents(1);
-    cluster.deploy(&database());
-    cluster.settle();
-    cluster.deploy(&migration("/shop/migrate").after("/shop/db"));
-    while cluster.plan() > 0 {}
-    let placements =
-        PlacementIndex::default().cycle(&cluster.state, &BTreeSet::new(), cluster.now()).placements;
-    let launch = Command::LaunchTasks { placements, seen_at: cluster.state.index };
-    cluster.deploy(&database().cmd("new"));
-    assert!(matches!(cluster.record(vec![launch]).refusal(), Some(Refusal::OfferStale { .. })));
-    assert_eq!(cluster.place().placements, []);
+fn launch_of_a_migration_is_refused_after_a_cancel_or_a_change_of_its_database() {
+    for is_cancelled in [true, false] {
+        let mut cluster = TestCluster::with_agents(1);
+        cluster.deploy(&database());
+        cluster.settle();
+        let deployment = cluster.deploy(&migration("/shop/migrate").after("/shop/db"));
+        while cluster.plan() > 0 {}
+        let placements =
+            PlacementIndex::default().cycle(&cluster.state, &BTreeSet::new(), cluster.now()).placements;
+        let launch = Command::LaunchTasks { placements, seen_at: cluster.state.index };
+        if is_cancelled {
+            cluster.record(vec![Command::CancelDeployment { deployment }]);
+        } else {
+            cluster.deploy(&database().cmd("new"));
+        }
+        assert!(matches!(cluster.record(vec![launch]).refusal(), Some(Refusal::OfferStale { .. })));
+        assert_eq!(cluster.place().placements, []);
+    }
 }
 
 #[test]

@@ -12,15 +12,12 @@ use platformd::domain::{
     TaskState, TaskStatus, Timestamp,
 };
 use platformd::planner::{Definitions, Edit, NewIds, advance_deployments, reconcile};
-use platformd::policy::gate::{Gate, Rule, Verdict};
+use platformd::policy::gate::{Gate, Verdict};
 use platformd::requests::{Change, ProjectEdit, Request, undo_except_writers};
 use platformd::scheduler::PlacementIndex;
 use platformd::state::{ClusterState, Command, InstanceRow, LogEntry, apply};
 use platformd::testkit::{TestCluster, simulated_agent_updates};
 use serde_json::json;
-
-/// The numbers of commands and faults after the first release. `.ci/run --full` sets more with `PLATFORMD_MODEL_BOUNDS`.
-const BOUNDS: &str = "2,0 1,1";
 
 const NAMES: [&str; 4] = ["db", "migrate", "seed", "web"];
 const MIGRATIONS: [&str; 2] = ["migrate", "seed"];
@@ -438,8 +435,9 @@ impl World {
     }
 }
 
-/// Returns the number of states, or the first fault with the steps that lead to it.
-fn explore(bounds: (u8, u8)) -> Result<usize, String> {
+/// `bounds` are the numbers of commands and faults after the first release. Returns the number of states, or the first fault
+/// with the steps that lead to it.
+pub fn explore(bounds: (u8, u8)) -> Result<usize, String> {
     let (mut open, mut seen) = (vec![World::released(bounds)?], HashSet::new());
     while let Some(world) = open.pop() {
         let (commands, faults) = world.facts.left;
@@ -461,37 +459,4 @@ fn explore(bounds: (u8, u8)) -> Result<usize, String> {
         }
     }
     Ok(seen.len())
-}
-
-#[test]
-fn no_order_of_commands_and_faults_harms_the_data_or_waits_in_vain() {
-    let bounds = std::env::var("PLATFORMD_MODEL_BOUNDS").unwrap_or(BOUNDS.to_owned());
-    for pair in bounds.split(' ') {
-        let (commands, faults) =
-            pair.split_once(',').expect("PLATFORMD_MODEL_BOUNDS has no pair such as 3,1");
-        let states = explore((commands.parse().unwrap(), faults.parse().unwrap()))
-            .unwrap_or_else(|fault| panic!("{fault}"));
-        println!("{commands} commands and {faults} faults: {states} states");
-        assert!(states > 400, "only {states} states");
-    }
-}
-
-#[test]
-fn the_model_fails_without_any_one_rule() {
-    for (rule, bounds, expected) in [
-        (Rule::DataIdentity, (1, 0), "starts without its schema"),
-        (Rule::OnlySuccess, (1, 1), "starts without its schema"),
-        (Rule::Needs, (1, 0), "starts without its schema"),
-        (Rule::ReadyDependencies, (1, 0), "runs without its database"),
-        (Rule::OneRun, (2, 0), "two runs overlap"),
-        (Rule::NoOlderRun, (2, 1), "goes back unasked"),
-        (Rule::DatabaseStays, (2, 0), "the database stops under a run"),
-        (Rule::WriterStays, (1, 1), "db goes back unasked"),
-        (Rule::BlockedFails, (1, 1), "a deployment waits in vain"),
-    ] {
-        Rule::remove_on_this_thread(Some(rule));
-        let fault = explore(bounds).expect_err(&format!("no fault without {rule:?}"));
-        println!("without {rule:?}: {fault}");
-        assert!(fault.contains(expected), "without {rule:?}: {fault}");
-    }
 }

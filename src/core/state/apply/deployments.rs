@@ -144,6 +144,7 @@ fn end(
     record: &mut Recorder,
 ) {
     let Some(row) = state.deployments.remove(id) else { return };
+    order::record_deployment_end(state, &row);
     if outcome == DeploymentOutcome::Cancelled && state.level() >= Level::V0_4 {
         last_good::keep_upgraded_writers(state, &row);
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Recorder;
-use crate::domain::{AppId, DataVerdict, InstanceId, Level, SpecVersion, TaskState};
+use crate::domain::{AppId, AppVersion, DataVerdict, InstanceId, Level, SpecVersion, TaskState};
 use crate::state::{
-    AppChange, ClusterState, DataRow, InstanceRow, MigrationRun, Refusal, RunOutcome, TaskRow,
+    AppChange, ClusterState, DataRow, DeploymentRow, InstanceRow, MigrationRun, Refusal, RunOutcome, TaskRow,
 };
 
 /// Runs that are kept of each migration. Forgetting one costs at most another run.
@@ -22,6 +22,15 @@ pub(super) fn record_version(state: &mut ClusterState, change: &AppChange, versi
     }
     if let Some(order) = &change.order {
         state.order.versions.insert((change.app.clone(), version), (**order).clone());
+    }
+}
+
+/// A migration that was about to be launched must not begin after the end of its deployment.
+pub(super) fn record_deployment_end(state: &mut ClusterState, row: &DeploymentRow) {
+    let has_migration =
+        row.remaining_apps().any(|app| state.current(app).is_some_and(AppVersion::is_migration));
+    if state.level() >= Level::V0_5 && has_migration {
+        state.order.changed_at = state.index;
     }
 }
 

@@ -122,6 +122,21 @@ async fn remembers_a_migration_that_the_rollback_of_its_release_has_deleted() {
 }
 
 #[tokio::test]
+async fn undoing_an_undo_does_not_repeat_the_run_that_it_has_stopped() {
+    let mut shop = migrating_shop("").await;
+    let (api, deployment) = (shop.api(), shop.cluster.state.deployments.values().next().unwrap().id.clone());
+    api.delete(&format!("/v2/deployments/{deployment}?accept=interruptsMigration")).await.expect_status(200);
+    shop.cluster.state = (*api.state()).clone();
+    shop.step();
+    assert!(shop.is_stopping("migrate"));
+    shop.undo().await;
+    assert_eq!(
+        (shop.tags(), shop.cluster.state.order.runs_of(&id("migrate")).len()),
+        (["web:1"; 2].map(String::from), 2)
+    );
+}
+
+#[tokio::test]
 async fn undoing_the_next_release_does_not_restore_a_failed_migration() {
     let mut shop = migrating_shop("").await;
     shop.cancel().await;
