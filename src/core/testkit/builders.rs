@@ -43,6 +43,10 @@ impl AppBuilder {
         self.with(|spec| spec.instances = count)
     }
 
+    pub fn priority(self, priority: i32) -> Self {
+        self.with(|spec| spec.lifecycle.priority = priority)
+    }
+
     pub fn cpus(self, cpus: f64) -> Self {
         self.with(|spec| spec.cpus = Scalar::from_f64(cpus).unwrap())
     }

@@ -34,8 +34,14 @@ pub(super) fn read(fields: &mut Fields, spec: &RunSpec, group: &str) -> Lifecycl
 
 pub(super) fn write(lifecycle: &Lifecycle) -> Option<Value> {
     // The masters derive the last two.
-    let Lifecycle { restart, is_singleton, dependency_timeouts, stays_on_agent: _, omits_strategies: _ } =
-        lifecycle;
+    let Lifecycle {
+        restart,
+        is_singleton,
+        dependency_timeouts,
+        priority: _,
+        stays_on_agent: _,
+        omits_strategies: _,
+    } = lifecycle;
     let timeouts = dependency_timeouts.iter().map(|(id, time)| (id.clone(), time.as_secs()));
     let fields = [
         ("restart", restart.map(|policy| json!(policy.to_string()))),

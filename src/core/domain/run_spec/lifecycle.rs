@@ -24,6 +24,9 @@ pub struct Lifecycle {
     /// Whether all instances run on the agent whose host paths the app has written. Set by the masters.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stays_on_agent: bool,
+    /// Higher ones are placed first, and may stop lower ones. Needs [`Level::V0_5`](crate::domain::Level::V0_5).
+    #[serde(skip_serializing_if = "is_default_priority")]
+    pub priority: i32,
     /// Only in requests: the definition has a [`RunSpec::written_host_path`], and leaves it to the masters how instances
     /// are replaced.
     #[serde(skip)]
@@ -34,6 +37,11 @@ impl Lifecycle {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
+pub(crate) fn is_default_priority(priority: &i32) -> bool {
+    *priority == 0
 }
 
 /// Docker's policies under which a container that exits with 0 stays stopped.
