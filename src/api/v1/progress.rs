@@ -30,7 +30,7 @@ use platformd_core::api_types::progress::{
 use platformd_core::domain::{AppId, DeploymentId, Object, Permission, SpecChange, Timestamp};
 use platformd_core::policy::gate::Gate;
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
-use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
+use platformd_core::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
 use platformd_master::service::rollback_target;
 
@@ -216,6 +216,7 @@ fn facts(gate: &Gate<'_>, change: &Change, now: Timestamp) -> Facts {
             is_deploying: running.is_some_and(|it| it.touches(app))
                 || (is_kept && state.app_deployments(app).next().is_some()),
             instances: InstanceCounts::of_app(state, app, now).into(),
+            missing: ended.map_or(0, |ended| left_missing(state, app, ended)),
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
             fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),
@@ -242,6 +243,21 @@ fn facts(gate: &Gate<'_>, change: &Change, now: Timestamp) -> Facts {
         }),
         app: app_facts,
     }
+}
+
+/// The instances without which an upgrade has succeeded, if they still have no agent.
+fn left_missing(state: &ClusterState, app: &AppId, ended: &EndedDeployment) -> usize {
+    let is_upgraded = ended.deployment.plan.upgraded_apps().any(|other| other == app);
+    if !is_upgraded || ended.outcome != DeploymentOutcome::Succeeded {
+        return 0;
+    }
+    let lacks_agent_since = |row: &InstanceRow| match &row.task {
+        _ if row.is_pending() => Some(row.pending_since),
+        task => task.as_ref()?.unreachable_since,
+    };
+    let rows = state.app_instances(app).filter(|row| row.is_counted());
+    // The replacement of an instance that was unreachable at the end is pending since later.
+    rows.filter(|row| lacks_agent_since(row).is_some_and(|at| at <= ended.at || row.task.is_none())).count()
 }
 
 /// Whether later changes have only scaled or restarted the app, and left it running. A release goes on while they change a

@@ -6,8 +6,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use platformd_core::api_types::definitions::Warning;
-use platformd_core::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
-use platformd_core::domain::{AttributeValue, PortRanges, Resources, Scalar};
+use platformd_core::api_types::what_if::{
+    AgentName, AppOutcome, FreeResources, InstanceChange, Outcome, Preemption,
+};
+use platformd_core::domain::{AppId, AttributeValue, PortRanges, Resources, Scalar};
 use platformd_core::what_if;
 use platformd_master::service::AddedAgents;
 
@@ -85,6 +87,11 @@ pub fn outcome(outcome: &what_if::Outcome, warnings: Vec<Warning>) -> Outcome {
         to: change.to.as_ref().map(agent_name),
         instances: change.instances,
     };
+    let preemption = |((app, other), instances): (&(AppId, AppId), &usize)| Preemption {
+        app: app.to_string(),
+        stopped_for: other.to_string(),
+        instances: *instances,
+    };
     let free = |what_if::FreeResources { agents, total, .. }: &what_if::FreeResources| {
         let [cpus, mem, disk, gpus] = [total.cpus, total.mem, total.disk, total.gpus].map(Scalar::to_f64);
         FreeResources { agents: *agents, cpus, mem, disk, gpus }
@@ -97,6 +104,7 @@ pub fn outcome(outcome: &what_if::Outcome, warnings: Vec<Warning>) -> Outcome {
         changes: outcome.changes.iter().take(CHANGES_MAX).map(change).collect(),
         changes_omitted: outcome.changes.len().saturating_sub(CHANGES_MAX),
         running_deployments: outcome.deployments.iter().map(ToString::to_string).collect(),
+        preemptions: outcome.stopped_for.iter().take(CHANGES_MAX).map(preemption).collect(),
         free_before: free(&outcome.free_before),
         free_after: free(&outcome.free_after),
         warnings,

@@ -1,6 +1,7 @@
 //! Metrics that other modules update directly. Clones share their values.
 
-use std::sync::atomic::AtomicI64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -14,6 +15,9 @@ pub(super) type Labels = Vec<(&'static str, String)>;
 /// Upper bounds of the buckets, in seconds.
 const DURATION_BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// Apps come and go, so the counters of preemptions start again once there are so many.
+const PREEMPTION_SERIES_MAX: usize = 1_000;
 
 fn duration_histogram() -> Histogram {
     Histogram::new(DURATION_BUCKETS)
@@ -80,12 +84,31 @@ impl ApiMetrics {
 pub struct SchedulingMetrics {
     pub(super) cycles: Counter,
     pub(super) placements: Counter,
+    pub(super) preemptions: Family<Labels, Counter>,
+    /// Number of series in `preemptions`.
+    preemption_series: Arc<AtomicUsize>,
     pub(super) duration: Histogram,
 }
 
 impl SchedulingMetrics {
     pub(super) fn new() -> Self {
-        Self { cycles: Counter::default(), placements: Counter::default(), duration: duration_histogram() }
+        Self {
+            cycles: Counter::default(),
+            placements: Counter::default(),
+            preemptions: Family::default(),
+            preemption_series: Arc::default(),
+            duration: duration_histogram(),
+        }
+    }
+
+    /// Counts an instance of `app` that was stopped for `other`. A run has the path of its job.
+    pub fn preemption(&self, app: &str, other: &str) {
+        let labels = vec![("app", app.to_owned()), ("stopped_for", other.to_owned())];
+        let is_new = self.preemptions.get_or_create(&labels).inc() == 0;
+        if is_new && self.preemption_series.fetch_add(1, Ordering::Relaxed) >= PREEMPTION_SERIES_MAX {
+            self.preemptions.clear();
+            self.preemption_series.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Counts a scheduling cycle that placed `placements` instances.

@@ -202,6 +202,8 @@ metrics! {
         "Time from the creation to the end of the run that ended last";
     CYCLES = "platformd_scheduling_cycles_total" Counter Count Master [] "Completed scheduling cycles";
     PLACEMENTS = "platformd_placements_total" Counter Count Master [] "Instances placed";
+    PREEMPTIONS = "platformd_preemptions_total" Counter Count Master ["app", "stopped_for"]
+        "Instances that were stopped for an app or a job of a higher priority";
     CYCLE_DURATION = "platformd_scheduling_cycle_duration_seconds" Histogram Seconds Master []
         "Duration of a scheduling cycle";
 

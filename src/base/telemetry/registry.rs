@@ -56,6 +56,7 @@ impl Registry {
             register(&mut inner, &metrics::API_ACTIVE, api.active.clone());
             register(&mut inner, &metrics::CYCLES, scheduling.cycles.clone());
             register(&mut inner, &metrics::PLACEMENTS, scheduling.placements.clone());
+            register(&mut inner, &metrics::PREEMPTIONS, scheduling.preemptions.clone());
             register(&mut inner, &metrics::CYCLE_DURATION, scheduling.duration.clone());
         } else {
             register(&mut inner, &metrics::RUNTIME_OPERATIONS, runtime.operations.clone());

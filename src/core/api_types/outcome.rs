@@ -45,6 +45,8 @@ pub struct AppFacts {
     /// Whether the deployment runs, and has something to do for this app.
     pub is_deploying: bool,
     pub instances: InstanceCounts,
+    /// How many instances have lacked an agent since an upgrade or a rollback succeeded without them.
+    pub missing: usize,
     /// The latest task of the current definition that has failed or ended.
     pub failure: Option<FailedTask>,
     /// Whether starts have failed on one agent only, while instances are starting on others.
@@ -95,7 +97,15 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
             progress.failure = count_failure(&mut progress.cursor, failure, now);
             let (instances, cursor) = (&progress.instances, &mut progress.cursor);
             let has_work_left = app.must_end && instances.finished < instances.desired;
-            let is_settled = instances.is_settled() && !app.is_deploying && !has_work_left;
+            let placed = InstanceProgress {
+                desired: instances.desired.saturating_sub(app.missing),
+                pending: 0,
+                unreachable: 0,
+                ..instances.clone()
+            };
+            let is_settled =
+                if app.missing > 0 && instances.ready > 0 { &placed } else { instances }.is_settled();
+            let is_settled = is_settled && !app.is_deploying && !has_work_left;
             cursor.settled_since = is_settled.then(|| cursor.settled_since.unwrap_or(now));
             let min_run = if cursor.failures > 0 { app.min_run.max(STABLE_TIME) } else { app.min_run };
             let is_stable =

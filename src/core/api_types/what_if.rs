@@ -14,6 +14,8 @@ pub struct Outcome {
     pub changes: Vec<InstanceChange>,
     pub changes_omitted: usize,
     pub running_deployments: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preemptions: Vec<Preemption>,
     pub free_before: FreeResources,
     pub free_after: FreeResources,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -45,6 +47,15 @@ pub struct InstanceChange {
     pub app: String,
     pub from: Option<AgentName>,
     pub to: Option<AgentName>,
+    pub instances: usize,
+}
+
+/// Instances that would be stopped for an app or a run of a higher priority.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Preemption {
+    pub app: String,
+    pub stopped_for: String,
     pub instances: usize,
 }
 

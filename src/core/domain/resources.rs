@@ -242,6 +242,15 @@ impl Resources {
         }
     }
 
+    pub fn amount_mut(&mut self, kind: ResourceKind) -> &mut Scalar {
+        match kind {
+            ResourceKind::Cpus => &mut self.cpus,
+            ResourceKind::Mem => &mut self.mem,
+            ResourceKind::Disk => &mut self.disk,
+            ResourceKind::Gpus => &mut self.gpus,
+        }
+    }
+
     #[must_use]
     pub fn without_ports(&self) -> Self {
         Self {

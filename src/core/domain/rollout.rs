@@ -231,9 +231,18 @@ pub struct Rollout {
     /// Whether new instances get time to open their ports even if no old one listens. Set only with `healthyDeadlineSeconds`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expects_listening: bool,
+    /// How many instances the app lacked when the upgrade began, plus those on agents that were lost since. So many new ones
+    /// may find no agent. 0 below [`super::Level::V0_5`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub missing: u32,
     /// A rollback keeps that of the upgrade which it replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_predecessor: Option<super::run_spec::lifecycle::EndedPredecessor>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl Rollout {

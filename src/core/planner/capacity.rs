@@ -16,12 +16,16 @@ pub(super) struct Counts {
     pub(super) new: u32,
     /// New instances that serve.
     pub(super) new_ready: u32,
+    /// New instances that find no agent.
+    pub(super) unplaced: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     /// Desired number of instances; above 0.
     pub(super) target: u32,
+    /// How many of them have to run at the end; above 0.
+    pub(super) required: u32,
     /// Minimum number of healthy instances that must remain after a stop.
     pub(super) min_healthy: u32,
     /// No instance is created beyond this total.
@@ -36,27 +40,29 @@ pub(super) struct RolloutBatch {
 }
 
 impl Bounds {
-    pub(super) fn of(target: u32, strategy: &UpgradeStrategy) -> Self {
-        let min_healthy = strategy.minimum_health_capacity.times_ceil(target);
+    /// `missing` instances may find no agent. The minimum then refers to the others.
+    pub(super) fn of(target: u32, missing: u32, strategy: &UpgradeStrategy) -> Self {
+        let required = target.saturating_sub(missing).max(target.min(1));
+        let min_healthy = strategy.minimum_health_capacity.times_ceil(required);
         let max_instances = target.saturating_add(strategy.maximum_over_capacity.times_floor(target));
-        Self { target, min_healthy, max_instances }
+        Self { target, required, min_healthy, max_instances }
     }
 
     /// Whether a replacement may start before the old instance stops.
     pub(super) fn allows_surge(&self) -> bool {
-        self.max_instances > self.target || self.min_healthy >= self.target
+        self.max_instances > self.target || self.min_healthy >= self.required
     }
 
     /// The bounds for relocations. Replacements start first if the strategy [allows a surge](Self::allows_surge).
     /// Otherwise old instances stop first, as in an upgrade.
     pub(super) fn for_relocation(self) -> Self {
-        let min_healthy = if self.allows_surge() { self.target } else { self.min_healthy };
+        let min_healthy = if self.allows_surge() { self.required } else { self.min_healthy };
         Self { min_healthy, ..self }
     }
 
     /// The bounds for restarts in place: no extra instance may start, and at least one instance may stop.
     pub(super) fn for_restart(self) -> Self {
-        let min_healthy = self.min_healthy.min(self.target.saturating_sub(1));
+        let min_healthy = self.min_healthy.min(self.required.saturating_sub(1));
         Self { min_healthy, max_instances: self.target, ..self }
     }
 
@@ -75,22 +81,22 @@ impl Bounds {
 /// Keeps `min_healthy`, provided that the caller first stops the instances that do not serve. A stopping
 /// instance counts towards `max_instances` until its task has ended.
 ///
-/// Unlike Marathon, stops one unhealthy old instance if unhealthy ones use up `max_instances`. Marathon
-/// waits until their health checks kill them.
+/// Unlike Marathon, stops one unhealthy old instance if unhealthy ones use up `max_instances` or the room of new
+/// ones. Marathon waits until their health checks kill them.
 ///
 /// Source: Marathon `TaskReplaceActor`; the level-triggered form of its kill-and-start rules.
 pub(super) fn next_batch(counts: Counts, bounds: Bounds) -> RolloutBatch {
     let healthy = counts.old_healthy + counts.new_ready;
     let above_minimum = healthy.saturating_sub(bounds.min_healthy);
-    let no_longer_needed = (counts.old + counts.new_ready).saturating_sub(bounds.target);
+    let no_longer_needed = (counts.old + counts.new_ready).saturating_sub(bounds.required);
     let stop = above_minimum.max(no_longer_needed).min(counts.old);
 
     let existing = counts.old + counts.stopping + counts.new;
     let capacity = bounds.max_instances_with(healthy).saturating_sub(existing);
     let start = bounds.target.saturating_sub(counts.new).min(capacity);
 
-    let is_idle = stop + start + counts.stopping == 0 && counts.new == counts.new_ready;
-    let is_stuck = is_idle && counts.new < bounds.target && counts.old > counts.old_healthy;
+    let is_idle = stop + start + counts.stopping == 0 && counts.new == counts.new_ready + counts.unplaced;
+    let is_stuck = is_idle && counts.new_ready < bounds.target && counts.old > counts.old_healthy;
     RolloutBatch { stop: if is_stuck { 1 } else { stop }, start }
 }
 
@@ -107,7 +113,7 @@ mod tests {
             maximum_over_capacity: Millionths::from_f64(over).unwrap(),
             ..UpgradeStrategy::default()
         };
-        Bounds::of(target, &strategy)
+        Bounds::of(target, 0, &strategy)
     }
 
     /// Checks the first batch when `healthy` of the `existing` old instances are healthy. `expected` is
@@ -165,7 +171,7 @@ mod tests {
     #[track_caller]
     fn check(bounds: Bounds, counts: (u32, u32, u32, u32, u32), batch: (u32, u32)) {
         let (old, old_healthy, stopping, new, new_ready) = counts;
-        let got = next_batch(Counts { old, old_healthy, stopping, new, new_ready }, bounds);
+        let got = next_batch(Counts { old, old_healthy, stopping, new, new_ready, unplaced: 0 }, bounds);
         assert_eq!((got.stop, got.start), batch);
     }
 

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use crate::domain::{InstanceId, KillSelection, RunSpec, TaskState, Timestamp};
+use crate::scheduler::Surplus;
 use crate::state::{ClusterState, InstanceRow};
 
 use super::app_instances::is_unreachable;
-use super::spread_victims::SpreadGroups;
 
 /// Instances are stopped in the order of these variants.
 ///
@@ -51,9 +51,9 @@ fn since(row: &InstanceRow) -> Timestamp {
     task.started_at.unwrap_or(task.staged_at)
 }
 
-/// Selects `tasks_to_kill`, and more instances until there are `surplus`. Within one [`KillOrder`], instances
-/// of the largest GROUP_BY groups come first, then `killSelection` and the id decide.
-pub(super) fn victims(
+/// Selects `tasks_to_kill`, and more instances until there are `surplus`. Within one [`KillOrder`], the rules
+/// of placement come first, then `killSelection` and the id decide.
+pub(crate) fn victims(
     state: &ClusterState,
     candidates: &[&InstanceRow],
     surplus: usize,
@@ -83,7 +83,7 @@ pub(super) fn victims(
 }
 
 /// Selects `count` of `rows`, which are sorted by [`KillOrder`]. Where only some rows of one rank are
-/// needed, takes them from the largest groups.
+/// needed, takes those without which the rest is spread best.
 fn select_evenly<'r>(
     state: &ClusterState,
     spec: &RunSpec,
@@ -91,19 +91,19 @@ fn select_evenly<'r>(
     count: usize,
 ) -> Vec<&'r InstanceRow> {
     let all: Vec<&InstanceRow> = rows.iter().map(|(_, row)| *row).collect();
-    let first: Vec<&InstanceRow> = all.iter().copied().take(count).collect();
-    let Some(mut groups) = SpreadGroups::of(state, spec, &all).filter(|_| count < all.len()) else {
-        return first;
-    };
+    if count == 0 || count >= all.len() {
+        return all.into_iter().take(count).collect();
+    }
+    let mut groups = Surplus::of(state, spec, &all);
     let mut selected = Vec::new();
     for same_rank in rows.chunk_by(|(one, _), (other, _)| one == other) {
         let candidates: Vec<&InstanceRow> = same_rank.iter().map(|(_, row)| *row).collect();
         let missing = count - selected.len();
         if candidates.len() <= missing {
-            candidates.iter().for_each(|row| groups.remove(state, row));
+            candidates.iter().for_each(|row| groups.remove(row));
             selected.extend(candidates);
         } else {
-            selected.extend(groups.take(state, &candidates, missing));
+            selected.extend(groups.take(&candidates, missing));
             break;
         }
     }

@@ -38,7 +38,6 @@ mod rollback;
 mod rollout;
 pub mod scheduled_backups;
 mod secrets;
-mod spread_victims;
 pub mod stored_images;
 mod trials;
 mod unhealthy;
@@ -58,6 +57,8 @@ pub use edit::{Definitions, Edit};
 pub use every_agent::fit_to_agents;
 pub use intent::Intent;
 pub use jobs::{JobIntent, JobPlan, JobPlanner, plan_start};
+#[cfg(test)]
+pub(crate) use kill_selection::victims;
 pub use like::run_like;
 pub use plan::{TargetApp, plan_deployment};
 pub use prune::postpone_removals;

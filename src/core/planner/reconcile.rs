@@ -8,7 +8,7 @@ use super::advance::create;
 use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::drain_deadline::overdue_tasks;
 use super::kill_selection::victims;
-use super::relocate::relocate;
+use super::relocate::{self, relocate, starts_replacement_first};
 use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
 use super::{every_agent, migrations};
@@ -52,8 +52,8 @@ pub struct Reconciler {
     timeouts: BTreeMap<AppId, Timestamp>,
     /// Apps to check when agents change.
     on_every_agent: BTreeSet<AppId>,
-    /// Apps to check in each pass, because they wait for something else: the agent of a volume, the gate, or the consent
-    /// to leave data behind.
+    /// Apps to check in each pass, because they wait for something else: the agent of a volume, the gate, the consent
+    /// to leave data behind, or room for a move.
     waiting: Vec<AppId>,
     /// Apps to check when any data changes.
     migrations: BTreeSet<AppId>,
@@ -97,8 +97,12 @@ impl Reconciler {
         }
         apps.extend(self.waiting.drain(..));
         let gate = Gate::new(state, now);
-        let is_waiting =
-            |app: &&AppId| awaits_volume(state, app) || awaits_gate(&gate, app) || awaits_consent(state, app);
+        let is_waiting = |app: &&AppId| {
+            awaits_volume(state, app)
+                || awaits_gate(&gate, app)
+                || awaits_consent(state, app)
+                || awaits_room(state, app)
+        };
         self.waiting.extend(apps.iter().filter(is_waiting).cloned());
         let rows = apps.iter().map(|app| (app, state.app_instances(app).collect())).collect();
         let reconciliation = reconcile_rows(&gate, rows, &mut self.timeouts, now, new_id);
@@ -115,6 +119,11 @@ fn awaits_volume(state: &ClusterState, app: &AppId) -> bool {
 
 fn awaits_consent(state: &ClusterState, app: &AppId) -> bool {
     state.drains.iter().any(|(agent, _)| state.drain_keeps(app, agent))
+}
+
+fn awaits_room(state: &ClusterState, app: &AppId) -> bool {
+    state.current(app).is_some_and(|current| !starts_replacement_first(&current.spec))
+        && state.app_instances(app).any(InstanceRow::is_relocating)
 }
 
 fn awaits_gate(gate: &Gate<'_>, app: &AppId) -> bool {
@@ -161,7 +170,11 @@ fn reconcile_rows(
         }
         unreachable.add(state, &app_instances, target, now, new_id);
         unhealthy.add(state, &app_instances, target, now);
-        let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
+        let next_checks = [
+            unreachable.next_check_at.take(),
+            unhealthy.next_check_at.take(),
+            relocate::next_check_at(state, &app_instances, now),
+        ];
         timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
         let is_locked = locked.contains(app) && !is_short_after_its_steps(state, app, &app_instances);
         let migration = state.current(app).filter(|it| it.is_migration() && !is_held);

@@ -179,13 +179,13 @@ pub fn rollout_failure(
         let new = new.filter(|row| !restarts_after_failure(state, rollout, row));
         let starting: Vec<Timestamp> = new.filter_map(|row| grace_period_end(row, now)).collect();
         let lost =
-            counts.new.saturating_sub(counts.new_ready + u32::try_from(starting.len()).unwrap_or(u32::MAX));
+            counts.awaited(counts.new).saturating_sub(u32::try_from(starting.len()).unwrap_or(u32::MAX));
         if lost > 0 && (counts.new_ready == 0 || lost > (counts.new / 5).max(1)) {
             return Err(format!("only {} of {} new instances are still ready", counts.new_ready, counts.new));
         }
         return Ok(starting.into_iter().min());
     }
-    if counts.new_ready >= target || rollout.paused.is_some() {
+    if counts.awaited(target) == 0 || rollout.paused.is_some() {
         return Ok(None); // Only old instances are left to stop, or the upgrade is paused.
     }
     if is_behind_data_work(state, rollout, app) {

@@ -12,13 +12,17 @@ use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::capacity::{Bounds, Counts, next_batch};
 use super::kill_selection::victims;
 use crate::domain::{
-    AppId, AppVersion, Fallback, Rollout, RolloutMode, RolloutPhase, TaskId, Timestamp, Traffic,
+    AppId, AppVersion, Fallback, Rollout, RolloutMode, RolloutPhase, RunSpec, TaskId, Timestamp, Traffic,
+    UnreachableStrategy,
 };
 use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, InstanceRow, TaskRow};
 
 /// If a new instance is pending for this long, the planner assumes that the agents lack capacity for a second set of
 /// instances.
 const NO_CAPACITY_AFTER: Duration = Duration::from_secs(10);
+
+/// A new instance that is pending for this long past any backoff has found no agent.
+pub(super) const UNPLACED_AFTER: Duration = Duration::from_secs(2);
 
 /// How long an instance that is expected to listen must run without doing so, before it counts as ready.
 const LISTEN_TIME: Duration = Duration::from_secs(60);
@@ -34,8 +38,24 @@ pub struct RolloutCounts {
     pub new_ready: u32,
     /// Old instances that serve requests.
     pub old_serving: u32,
-    /// When the next new instance becomes ready merely by having run for long enough.
-    next_ready_at: Option<Timestamp>,
+    /// New instances that find no agent, or wait for an unreachable one.
+    unplaced: u32,
+    /// How many may be unplaced, because they did not run before either. 0 while all are placed.
+    may_miss: u32,
+    /// When these numbers change merely because time passes.
+    next_change_at: Option<Timestamp>,
+}
+
+impl RolloutCounts {
+    /// New instances for which the upgrade does not wait.
+    pub fn excused(self) -> u32 {
+        self.unplaced.min(self.may_miss)
+    }
+
+    /// How many of `target` new instances the upgrade still waits for.
+    pub fn awaited(self, target: u32) -> u32 {
+        target.saturating_sub(self.new_ready + self.excused())
+    }
 }
 
 pub fn rollout_counts(state: &ClusterState, app: &AppId, now: Timestamp) -> RolloutCounts {
@@ -43,18 +63,43 @@ pub fn rollout_counts(state: &ClusterState, app: &AppId, now: Timestamp) -> Roll
     let app_listens = state.app_instances(app).any(was_ready);
     let mut counts = RolloutCounts::default();
     for row in state.app_instances(app).filter(|row| row.is_counted()) {
-        if state.is_outdated(row) {
+        if state.is_outdated(row) && !is_stranded(row) {
             counts.old_serving += u32::from(serves(row));
             continue;
         }
         counts.new += 1;
-        match ready_at(state, row, app_listens) {
-            Some(at) if at <= now => counts.new_ready += 1,
-            Some(at) => counts.next_ready_at = Some(counts.next_ready_at.map_or(at, |other| other.min(at))),
-            None => {}
-        }
+        let (count, at) = match unplaced_at(state, row) {
+            Some(at) => (&mut counts.unplaced, Some(at)),
+            None => (&mut counts.new_ready, ready_at(state, row, app_listens)),
+        };
+        *count += u32::from(at.is_some_and(|at| at <= now));
+        counts.next_change_at = counts.next_change_at.into_iter().chain(at.filter(|at| *at > now)).min();
+    }
+    if let Some((rollout, current)) =
+        state.begun_rollout(app).zip(state.current(app)).filter(|_| counts.unplaced > 0)
+    {
+        counts.may_miss =
+            rollout.missing.min(current.spec.instances.saturating_sub(counts.old_serving.max(1)));
     }
     counts
+}
+
+/// Whether an instance with volumes is on an unreachable agent. It stands for the new one that it becomes when it restarts.
+fn is_stranded(row: &InstanceRow) -> bool {
+    row.has_volumes && is_unreachable(row)
+}
+
+/// From when an instance counts as having no agent. `None` if it has one.
+pub(super) fn unplaced_at(state: &ClusterState, row: &InstanceRow) -> Option<Timestamp> {
+    if !row.is_pending() {
+        // Another one is replaced, and its replacement may find an agent.
+        let stays =
+            |spec: &RunSpec| row.has_volumes || spec.unreachable_strategy() == UnreachableStrategy::Disabled;
+        let since = row.task.as_ref().filter(|task| task.is_live())?.unreachable_since;
+        return since.filter(|_| state.app_version_of(row).is_some_and(|version| stays(&version.spec)));
+    }
+    let delayed_until = state.launch_delay(&row.app, row.version).map(|delay| delay.until());
+    Some(row.pending_since.max(delayed_until.unwrap_or_default()).plus(UNPLACED_AFTER))
 }
 
 fn was_ready(row: &InstanceRow) -> bool {
@@ -99,7 +144,7 @@ impl StepPlanner<'_, '_> {
             return false;
         }
         let counts = rollout_counts(self.state, app, self.now);
-        counts.next_ready_at.into_iter().for_each(|at| self.check_again_at(at));
+        counts.next_change_at.into_iter().for_each(|at| self.check_again_at(at));
         if rollout.phase == RolloutPhase::Replacing {
             return self.replace(app, app_version, counts);
         }
@@ -219,7 +264,7 @@ impl StepPlanner<'_, '_> {
     /// Starts the first batch of a rolling upgrade. Returns whether enough new instances are ready to get requests.
     fn start_first_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let is_waiting = self.replace_batch(app, app_version, RolloutCounts { new_ready: 0, ..counts });
-        !is_waiting && counts.new > 0 && counts.new_ready == counts.new
+        !is_waiting && counts.new_ready > 0 && counts.awaited(counts.new) == 0
     }
 
     /// Whether a new instance has been pending for `NO_CAPACITY_AFTER` past any backoff, while all placed new instances serve.
@@ -256,9 +301,10 @@ impl StepPlanner<'_, '_> {
             stopping: count(&app_instances.stopping),
             new: counts.new,
             new_ready: counts.new_ready,
+            unplaced: counts.unplaced,
         };
         let target = app_version.spec.instances;
-        let bounds = Bounds::of(target, &app_version.spec.upgrade);
+        let bounds = Bounds::of(target, counts.may_miss, &app_version.spec.upgrade);
         // With `everyAgent`, the old instance must stop before its replacement starts on the same agent.
         let stops_first = app_version.spec.is_on_every_agent() || state.passes_on_image_volumes(app_version);
         let bounds = if stops_first { bounds.for_restart() } else { bounds };
@@ -283,7 +329,8 @@ impl StepPlanner<'_, '_> {
     fn restart_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let state = self.state;
         let app_instances = AppInstances::of(state, app);
-        let bounds = Bounds::of(app_version.spec.instances, &app_version.spec.upgrade).for_restart();
+        // The minimum refers to the desired number even if some are missing, since it may be their quorum.
+        let bounds = Bounds::of(app_version.spec.instances, 0, &app_version.spec.upgrade).for_restart();
         let surplus =
             app_instances.counted.len().saturating_sub(usize::try_from(bounds.target).unwrap_or(usize::MAX));
         let surplus = victims(state, &app_instances.counted, surplus, &[], &app_version.spec);
@@ -293,7 +340,8 @@ impl StepPlanner<'_, '_> {
         }
         let is_stopping = |row: &&InstanceRow| row.task.as_ref().is_some_and(TaskRow::is_stopping);
         let old = app_instances.counted.iter().copied().filter(|row| state.is_outdated(row));
-        let (stopping, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) = old.partition(is_stopping);
+        let (stranded, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) = old.partition(|row| is_stranded(row));
+        let (stopping, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) = old.into_iter().partition(is_stopping);
         let old_healthy = old.iter().filter(|row| is_considered_healthy(state, row)).count();
         let batch_counts = Counts {
             old: count(&old),
@@ -301,10 +349,15 @@ impl StepPlanner<'_, '_> {
             stopping: count(&stopping),
             new: counts.new,
             new_ready: counts.new_ready,
+            unplaced: counts.unplaced,
         };
         let batch = next_batch(batch_counts, bounds);
         let to_restart = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
-        let to_restart = self.ready_to_stop(to_restart);
+        let mut to_restart = self.ready_to_stop(to_restart);
+        if counts.awaited(bounds.target) == 0 {
+            // They restart when their agents return.
+            to_restart.extend(stranded.into_iter().filter(|row| !is_stopping(row)).map(|row| row.id.clone()));
+        }
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {
@@ -335,7 +388,11 @@ impl StepPlanner<'_, '_> {
         let has_surplus = !surplus.is_empty();
         self.decommission(app, surplus, Some(target), "scaled down");
         let has_inactive = app_instances.inactive.iter().any(|row| state.is_outdated(row));
-        !is_waiting && !has_surplus && !has_inactive && old.is_empty() && counts.new_ready == target
+        !is_waiting
+            && !has_surplus
+            && !has_inactive
+            && old.into_iter().all(is_stranded)
+            && counts.awaited(target) == 0
     }
 }
 
@@ -346,10 +403,10 @@ fn required_ready(
     app_version: &AppVersion,
     counts: RolloutCounts,
 ) -> u32 {
-    let target = app_version.spec.instances;
+    let target = app_version.spec.instances.saturating_sub(counts.excused());
     match rollout.mode(&app_version.spec.upgrade) {
         _ if counts.old_serving == 0 => 1,
-        RolloutMode::Rolling => counts.new.max(1),
+        RolloutMode::Rolling => (counts.new - counts.excused()).max(1),
         // A rollback needs only as many ready instances as the failed version still has serving.
         RolloutMode::BlueGreen if deployment.is_rollback => target.min(counts.old_serving),
         RolloutMode::BlueGreen => target,

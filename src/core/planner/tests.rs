@@ -211,7 +211,7 @@ fn capacity(state: &ClusterState) -> (u32, u32) {
     let serving = state.app_instances(&app).filter(|row| serves(row)).count();
     let min = state
         .current(&app)
-        .map_or(0, |current| Bounds::of(current.spec.instances, &current.spec.upgrade).min_healthy);
+        .map_or(0, |current| Bounds::of(current.spec.instances, 0, &current.spec.upgrade).min_healthy);
     (u32::try_from(serving).unwrap(), min)
 }
 

@@ -41,6 +41,10 @@ impl<'a> Gate<'a> {
         self.state
     }
 
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
     /// When one of its answers so far changes merely because time has passed.
     pub fn next_check_at(&self) -> Option<Timestamp> {
         self.next_check_at.get()

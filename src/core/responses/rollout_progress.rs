@@ -39,7 +39,7 @@ pub fn rollout_progress(
     let strategy = &current.spec.upgrade;
     let wait = strategy.options.duration_of(rollout.phase);
     let failure = rollout_failure(state, app, now, Timestamp::default());
-    let is_complete = rollout_counts(state, app, now).new_ready >= current.spec.instances;
+    let is_complete = rollout_counts(state, app, now).awaited(current.spec.instances) == 0;
     let unready = || if is_complete { None } else { unready_reason(state, app, now) };
     let note = rollout.fallback.as_ref().map(|fallback| fallback.reason().to_owned());
     Some(RolloutProgress {
@@ -66,13 +66,13 @@ fn waits_for(
     now: Timestamp,
 ) -> String {
     let (app, target) = (&current.app, current.spec.instances);
-    let ready = rollout_counts(state, app, now).new_ready;
+    let awaited = rollout_counts(state, app, now).awaited(target);
     match rollout.phase {
         _ if rollout.paused.is_some() => "a user to resume it".to_owned(),
         RolloutPhase::Canary if wait.is_none() => "promotion".to_owned(),
         RolloutPhase::Canary => "the end of the canary phase".to_owned(),
         RolloutPhase::Baking => "the time for which old instances are kept".to_owned(),
-        _ if ready < target => format!("{} of {target} new instances to be ready", target - ready),
+        _ if awaited > 0 => format!("{awaited} of {target} new instances to be ready"),
         _ => {
             let old = state.app_instances(app).filter(|row| !row.expunged && state.is_outdated(row)).count();
             format!("{old} old instances to stop")

@@ -41,6 +41,13 @@ pub(super) enum Predicate {
 }
 
 impl ConstraintSet {
+    /// `desired` is the app's desired number of instances.
+    pub(super) fn without_instances(constraints: &[Constraint], desired: u32) -> Self {
+        Self(
+            constraints.iter().map(|constraint| CompiledConstraint::of(constraint, desired.into())).collect(),
+        )
+    }
+
     /// Counts the app's instances in `state`.
     pub(super) fn of(state: &ClusterState, app_version: &AppVersion) -> Self {
         let spec = &app_version.spec;
@@ -49,10 +56,7 @@ impl ConstraintSet {
         }
         // Take the desired count from the current version: `app_version` may be older than the last scaling.
         let current = state.current(&app_version.app).unwrap_or(app_version);
-        let instances = u64::from(current.spec.instances);
-        let mut set = Self(
-            spec.constraints.iter().map(|constraint| CompiledConstraint::of(constraint, instances)).collect(),
-        );
+        let mut set = Self::without_instances(&spec.constraints, current.spec.instances);
         let rows = state.app_instances(&app_version.app);
         let mut tasks: Vec<&TaskRow> = rows.filter_map(|row| counted_task_for(row, app_version)).collect();
         tasks.sort_by_key(|task| (task.staged_at, &task.id));
@@ -104,6 +108,25 @@ impl ConstraintSet {
     /// Whether all constraints hold for one more instance on an agent.
     pub(super) fn allows(&self, agent: &AgentInfo) -> bool {
         self.0.iter().all(|constraint| constraint.allows(agent))
+    }
+
+    /// How many instances too many an agent's values have. For `GROUP_BY` all count, so the largest group has the most.
+    pub(super) fn crowding(&self, agent: &AgentInfo) -> u64 {
+        let excess = |constraint: &CompiledConstraint| {
+            let allowed = match constraint.predicate {
+                Predicate::Unique => 1,
+                Predicate::MaxPer(max) => max,
+                Predicate::Groups { .. } | Predicate::Evenly => 0,
+                _ => return None,
+            };
+            Some(
+                constraint
+                    .counts
+                    .count(&constraint.definition.attribute_value_of(agent)?)
+                    .saturating_sub(allowed),
+            )
+        };
+        self.0.iter().filter_map(excess).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::free_capacity::FreeCapacity;
 use super::requirements::Requirements;
-use super::{PlacementIndex, RejectionReason, SchedulingView, feasibility};
+use super::{HeldRoom, PlacementIndex, RejectionReason, SchedulingView, feasibility};
 use crate::domain::{AppId, InstanceId, SpecVersion, Timestamp};
 use crate::state::Placement;
 
@@ -64,12 +64,12 @@ pub struct PendingApp {
 /// number of agents and instances.
 pub fn run_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleReport {
     let mut report = PlacementIndex::new(view.strategy).cycle(view.state, &view.excluded, now);
-    count_rejections(view, &mut report);
+    count_rejections(view, &HeldRoom::of(view.state, now), &mut report);
     report
 }
 
 /// Counts why agents are rejected for the blocked versions, with the placements of the cycle applied.
-fn count_rejections(view: &SchedulingView<'_>, report: &mut CycleReport) {
+fn count_rejections(view: &SchedulingView<'_>, held: &HeldRoom, report: &mut CycleReport) {
     let mut free_capacity = FreeCapacity::of(view);
     if !report.blocked.is_empty() {
         report.placements.iter().for_each(|placement| free_capacity.take(placement));
@@ -79,12 +79,11 @@ fn count_rejections(view: &SchedulingView<'_>, report: &mut CycleReport) {
         let mut requirements = Requirements::of(view.state, app_version);
         requirements.add_placements(view.state, app_version, &report.placements);
         let pending = report.pending.entry(key.0.clone()).or_default();
-        for reason in free_capacity
-            .agents
-            .iter()
-            .filter_map(|capacity| feasibility::check(&requirements, capacity).err())
-        {
-            *pending.rejections.entry(reason).or_default() += 1;
+        for mut capacity in free_capacity.agents.iter().cloned() {
+            capacity.hide(held, &requirements);
+            if let Err(reason) = feasibility::check(&requirements, &capacity) {
+                *pending.rejections.entry(reason).or_default() += 1;
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 mod data;
 mod instances;
 mod placement;
+mod room;
 mod successor;
 mod suggestions;
 mod unmet_requirement;
@@ -24,7 +25,7 @@ pub use self::unmet_requirement::UnmetRequirement;
 use self::unmet_requirement::AgentCheck;
 use super::launch_queue::{PendingGroup, pending_of};
 use super::requirements::Requirements;
-use super::{IneligibleAgents, every_agent_targets};
+use super::{HeldRoom, IneligibleAgents, every_agent_targets};
 use crate::domain::{AgentInfo, AppId, Resources, Strategy, Timestamp};
 use crate::state::{AgentRow, ClusterState, TaskFailure};
 
@@ -113,7 +114,8 @@ pub fn explain(
     let requirements = Requirements::of(state, app_version);
     let longest_pending = pending.first().and_then(|group| group.instances.first());
     let returning = longest_pending.and_then(|row| row.returning_task());
-    let check = AgentCheck::new(state, app_version, &requirements, ineligible_agents, returning);
+    let held = if pending.is_empty() { HeldRoom::default() } else { HeldRoom::of(state, now) };
+    let check = AgentCheck::new(state, app_version, &requirements, ineligible_agents, returning, &held);
     let (mut eligible, mut ineligible): (Vec<&AgentRow>, Vec<InfeasibleAgent>) = (Vec::new(), Vec::new());
     for agent in state.agents.values() {
         let unmet = match requirements.only_agent.as_ref().and_then(|only| state.agents.get(only)) {
@@ -181,6 +183,7 @@ pub fn explain(
         notes: data::notes(state, app, now)
             .into_iter()
             .chain(volume_note)
+            .chain(room::notes(state, app, &held, is_stuck))
             .chain(instances::notes(state, app, &live, now))
             .collect(),
         brake: brake_note(state, app),

@@ -31,7 +31,7 @@ pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &Age
 
 /// Whether the agent has the capabilities that the app needs, is not in `requirements.occupied`, and satisfies the
 /// app's constraints.
-fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
+pub(super) fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     let info = &capacity.agent.info;
     capacity.agent.capabilities().includes(requirements.capabilities)
         && !requirements.occupied.contains(&info.id)

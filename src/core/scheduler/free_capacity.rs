@@ -6,6 +6,8 @@ use crate::domain::{AcceptedRoles, AgentId, Reserved, ResourcePools, Resources};
 use crate::state::{AgentAvailability, AgentRow, Placement};
 
 use super::SchedulingView;
+use super::held_room::{HeldRoom, unheld};
+use super::requirements::Requirements;
 
 #[derive(Clone, Debug)]
 pub(super) struct AgentCapacity<'a> {
@@ -47,6 +49,21 @@ impl<'a> AgentCapacity<'a> {
     /// Free resources that an app with these roles may use.
     pub(super) fn available_to(&self, accepted: &AcceptedRoles) -> Cow<'_, Resources> {
         ResourcePools::available_of(self.pools.as_ref(), &self.available, accepted)
+    }
+
+    /// Subtracts what is held for others than an instance with these requirements.
+    pub(super) fn hide(&mut self, held: &HeldRoom, requirements: &Requirements) {
+        let (holds, app) = (held.on(&self.agent.info.id), requirements.app.as_ref());
+        let free = self.available_to(&requirements.accepted);
+        let Cow::Owned(left) = unheld(Cow::Borrowed(&free), holds, app) else {
+            return;
+        };
+        self.take_accepted(&free.minus(&left), &requirements.accepted);
+    }
+
+    pub(super) fn take_accepted(&mut self, resources: &Resources, accepted: &AcceptedRoles) {
+        let reserved_part = self.pools.as_ref().map(|pools| pools.split_reserved(resources, accepted));
+        self.take(resources, &reserved_part.unwrap_or_default());
     }
 
     fn take(&mut self, resources: &Resources, reserved_part: &Reserved) {

@@ -11,6 +11,7 @@ pub struct PendingGroup<'a> {
     pub app: &'a AppId,
     pub version: SpecVersion,
     pub app_version: &'a AppVersion,
+    pub priority: i32,
     /// The longest pending first, then by id.
     pub instances: Vec<&'a InstanceRow>,
     /// End of the backoff after failures, if it is in the future.
@@ -28,7 +29,7 @@ impl PendingGroup<'_> {
     }
 }
 
-/// All pending instances by app and version, the longest pending group first. Leaves out instances of removed
+/// All pending instances by app and version, by priority and then the longest pending group first. Leaves out instances of removed
 /// apps.
 pub fn pending(state: &ClusterState, now: Timestamp) -> Vec<PendingGroup<'_>> {
     grouped(state, state.instances.values().map(|row| &**row), now)
@@ -79,9 +80,16 @@ fn grouped<'a>(
             let app_version = instances.first().and_then(|row| state.app_version_of(row))?;
             instances.sort_by_key(|row| (row.pending_since, &row.id));
             let backing_off_until = delay.map(|delay| delay.until()).filter(|until| *until > now);
-            Some(PendingGroup { app, version, app_version, instances, backing_off_until })
+            Some(PendingGroup {
+                app,
+                version,
+                app_version,
+                priority: state.priority_of(app),
+                instances,
+                backing_off_until,
+            })
         })
         .collect();
-    queue.sort_by(|a, b| a.head().cmp(&b.head()));
+    queue.sort_by(|a, b| (b.priority, a.head()).cmp(&(a.priority, b.head())));
     queue
 }

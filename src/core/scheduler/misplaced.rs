@@ -6,8 +6,8 @@ use super::constraints::{ConstraintSet, counted_task_for};
 use super::free_capacity::AgentCapacity;
 use super::rank::{self, AvoidedAgents};
 use super::requirements::Requirements;
-use super::{IneligibleAgents, feasibility};
-use crate::domain::{AppId, Goal, InstanceId, Resources, Strategy, Timestamp};
+use super::{HeldRoom, IneligibleAgents, feasibility, ports};
+use crate::domain::{AppId, AppVersion, Goal, InstanceId, Resources, Strategy, Timestamp};
 use crate::state::{AgentRow, ClusterState, InstanceRow};
 
 /// How full an agent is, in millionths: the used share of cpus or of memory, whichever is larger. Above a
@@ -86,6 +86,29 @@ pub fn fits_on_other_host(
         AgentCapacity::of(agent, ineligible_agents.contains_key(&agent.info.id), AgentRow::available)
     });
     capacities.any(|capacity| feasibility::check(&requirements, &capacity).is_ok())
+}
+
+/// How many more instances of an app fit on agents that are not draining, up to `max`. May read all agents.
+pub fn count_fitting(state: &ClusterState, app_version: &AppVersion, max: usize, now: Timestamp) -> usize {
+    let (mut requirements, held) = (Requirements::of(state, app_version), HeldRoom::of(state, now));
+    let mut count = 0;
+    for agent in state.agents.values() {
+        let is_draining = state.drains.contains(&agent.info.id);
+        let Some(mut capacity) = AgentCapacity::of(agent, is_draining, AgentRow::available) else { continue };
+        capacity.hide(&held, &requirements);
+        while count < max && feasibility::check(&requirements, &capacity).is_ok() {
+            let free = capacity.available_to(&requirements.accepted);
+            let ports =
+                ports::assign(&requirements.ports, &free.ports, &[], &|_| false, 0).unwrap_or_default();
+            capacity.take_accepted(&requirements.resources(&ports), &requirements.accepted);
+            requirements.add_instance(agent);
+            count += 1;
+        }
+        if count == max {
+            break;
+        }
+    }
+    count
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::free_capacity::FreeCapacity;
 use super::offers::offer_of;
 use super::requirements::Requirements;
-use super::{IneligibleAgents, RejectionReason, SchedulingView, feasibility};
+use super::{HeldRoom, IneligibleAgents, RejectionReason, SchedulingView, feasibility};
 use crate::domain::{AppId, AppVersion, Offer};
 use crate::state::ClusterState;
 
@@ -48,7 +48,9 @@ pub fn funnel(
     unused_max: usize,
 ) -> Option<Funnel> {
     let requirements = Requirements::of(state, pending_app_version(state, app)?);
-    let cluster = FreeCapacity::of(&SchedulingView::without(state, ineligible_agents));
+    let mut cluster = FreeCapacity::of(&SchedulingView::without(state, ineligible_agents));
+    let held = HeldRoom::of(state, state.now);
+    cluster.agents.iter_mut().for_each(|capacity| capacity.hide(&held, &requirements));
     let mut unused = Vec::new();
     let mut declined: BTreeMap<RejectionReason, u32> = BTreeMap::new();
     for capacity in &cluster.agents {

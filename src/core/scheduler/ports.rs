@@ -2,10 +2,36 @@
 //!
 //! Dynamic ports are consecutive free ports. The first one is derived from the task id, so that the choice is
 //! reproducible. Recently freed ports come last, because proxies and clients may still connect to the ended task there.
+//! Ports that a definition names come after these, so that its app can start at any time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::{PortDemand, PortRanges, TaskId, fingerprint};
+use crate::domain::{AppId, PortDemand, PortRanges, RunSpec, TaskId, fingerprint};
+
+/// The fixed host ports of all apps.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NamedPorts {
+    by_app: BTreeMap<AppId, BTreeSet<u16>>,
+    /// Number of apps by port.
+    counts: BTreeMap<u16, usize>,
+}
+
+impl NamedPorts {
+    /// `spec` is `None` for a removed app.
+    pub(super) fn set(&mut self, app: &AppId, spec: Option<&RunSpec>) {
+        for port in self.by_app.remove(app).unwrap_or_default() {
+            self.counts.entry(port).and_modify(|count| *count -= 1);
+        }
+        if let Some(ports) = spec.map(|spec| fixed(&spec.port_demands())).filter(|ports| !ports.is_empty()) {
+            ports.iter().for_each(|port| *self.counts.entry(*port).or_default() += 1);
+            self.by_app.insert(app.clone(), ports);
+        }
+    }
+
+    pub(super) fn contains(&self, port: u16) -> bool {
+        self.counts.get(&port).is_some_and(|count| *count > 0)
+    }
+}
 
 pub(super) fn seed_of(task: &TaskId) -> u64 {
     fingerprint(task.as_str())
@@ -45,6 +71,7 @@ pub(super) fn assign(
     demands: &[PortDemand],
     available: &PortRanges,
     freed: &[u16],
+    is_named: &dyn Fn(u16) -> bool,
     seed: u64,
 ) -> Option<Vec<u16>> {
     if !fit(demands, available) {
@@ -53,7 +80,9 @@ pub(super) fn assign(
     let fixed = fixed(demands);
     let free = if fixed.is_empty() { available.clone() } else { available.minus(&PortRanges::of(fixed)) };
     let unused = ports_from_seed(&free, seed).filter(|port| !freed.contains(port));
-    let mut dynamic = unused.chain(freed.iter().copied().filter(|port| free.contains(*port)));
+    let unnamed = unused.chain(freed.iter().copied().filter(|port| free.contains(*port)));
+    let named = free.iter().filter(|port| is_named(*port));
+    let mut dynamic = unnamed.filter(|port| !is_named(*port)).chain(named);
     let port_of = |demand: &PortDemand| match demand {
         PortDemand::Exactly(port) => Some(*port),
         PortDemand::Any => dynamic.next(),
@@ -92,7 +121,7 @@ mod tests {
     #[track_caller]
     fn check(demands: &[PortDemand], available: &[(u16, u16)], seed: u64, expected: Option<&[u16]>) {
         let available = PortRanges::new(available.iter().copied());
-        assert_eq!(assign(demands, &available, &[], seed).as_deref(), expected);
+        assert_eq!(assign(demands, &available, &[], &|_| false, seed).as_deref(), expected);
     }
 
     #[test]
@@ -106,7 +135,9 @@ mod tests {
     #[test]
     fn assigns_ports_of_ended_tasks_last() {
         let available = PortRanges::new([(10, 13)]);
-        let assign = |demands: &[PortDemand], freed: &[u16]| assign(demands, &available, freed, 1).unwrap();
+        let assign = |demands: &[PortDemand], freed: &[u16]| {
+            assign(demands, &available, freed, &|_| false, 1).unwrap()
+        };
         assert_eq!(assign(&[Any, Any], &[11, 12]), [13, 10]);
         assert_eq!(assign(&[Any, Any, Any], &[9, 12, 11, 10]), [13, 12, 11]);
         assert_eq!(assign(&[Exactly(11), Any], &[11, 12]), [11, 13], "fixed ports have no alternative");
@@ -137,7 +168,7 @@ mod tests {
             let mut demands: Vec<PortDemand> = exact.iter().map(|port| Exactly(*port)).collect();
             demands.extend((0..any).map(|_| Any));
             let freed: Vec<u16> = freed.into_iter().collect();
-            let got = assign(&demands, &available, &freed, seed);
+            let got = assign(&demands, &available, &freed, &|port| port % 7 == 0, seed);
             prop_assert_eq!(got.is_some(), fit(&demands, &available));
             if let Some(ports) = got {
                 prop_assert_eq!(ports.len(), demands.len());

@@ -1,16 +1,24 @@
 //! Requirements of one instance of an app.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::constraints::ConstraintSet;
+use super::held_room::{Hold, unheld};
+use super::project_volume::{self, Obstacle};
 use super::{host_paths, ports};
 use crate::domain::{
-    AcceptedRoles, AgentId, AppVersion, Capabilities, PortDemand, PortRanges, Resources, RunSpec, Scalar,
+    AcceptedRoles, AgentId, AppId, AppVersion, Capabilities, PortDemand, PortRanges, Resources, RunSpec,
+    Scalar,
 };
-use crate::state::{ClusterState, InstanceRow, Placement};
+use crate::state::{AgentRow, ClusterState, InstanceRow, Placement, TaskRow};
 
 #[derive(Clone, Debug)]
 pub(super) struct Requirements {
+    /// The instance may use the [room that is held](super::HeldRoom) for this app.
+    pub(super) app: Option<AppId>,
+    /// As it was when the requirements were computed.
+    pub(super) priority: i32,
     pub(super) cpus: Scalar,
     pub(super) mem: Scalar,
     pub(super) disk: Scalar,
@@ -40,6 +48,16 @@ impl Requirements {
         }
     }
 
+    /// With its fixed ports.
+    pub(super) fn size(&self) -> Resources {
+        self.resources(&Vec::from_iter(ports::fixed(&self.ports)))
+    }
+
+    /// Whether an instance fits into the part of `available` that is not held for others.
+    pub(super) fn fits_beside(&self, available: Cow<'_, Resources>, holds: &[Hold]) -> bool {
+        self.fits(&unheld(available, holds, self.app.as_ref()))
+    }
+
     pub(super) fn fits(&self, available: &Resources) -> bool {
         available.cpus >= self.cpus
             && available.mem >= self.mem
@@ -53,8 +71,27 @@ impl Requirements {
             constraints: ConstraintSet::of(state, app_version),
             occupied: occupied_agents(state, app_version),
             only_agent: only_agent(state, app_version).cloned(),
-            ..Self::of_spec(&app_version.spec)
+            ..Self::of_app(state, app_version)
         }
+    }
+
+    /// [`Requirements::of_spec`] with the app and its priority.
+    pub(super) fn of_app(state: &ClusterState, app_version: &AppVersion) -> Self {
+        let app = &app_version.app;
+        Self { app: Some(app.clone()), priority: state.priority_of(app), ..Self::of_spec(&app_version.spec) }
+    }
+
+    /// What an instance with volumes needs beyond the resources that its agent keeps for it since `task`.
+    pub(super) fn of_growth(state: &ClusterState, app_version: &AppVersion, task: &TaskRow) -> Self {
+        let whole = Self::of_app(state, app_version);
+        let Resources { cpus, mem, disk, gpus, .. } = whole.resources(&[]).minus(&task.resources);
+        Self { cpus, mem, disk, gpus, only_agent: Some(task.agent.clone()), ..whole }
+    }
+
+    /// Counts one more instance on an agent.
+    pub(super) fn add_instance(&mut self, agent: &AgentRow) {
+        self.constraints.add_instance(&agent.info);
+        self.occupied.extend(self.one_per_agent.then(|| agent.info.id.clone()));
     }
 
     /// Counts placements that are not recorded in `state` yet.
@@ -73,9 +110,11 @@ impl Requirements {
         }
     }
 
-    /// Leaves `constraints`, `occupied` and `only_agent` empty.
+    /// Leaves `app`, `constraints`, `occupied` and `only_agent` empty.
     pub(super) fn of_spec(spec: &RunSpec) -> Self {
         Self {
+            app: None,
+            priority: 0,
             cpus: spec.cpus,
             mem: spec.mem,
             disk: spec.disk.plus(spec.volume_size()),
@@ -88,6 +127,21 @@ impl Requirements {
             occupied: BTreeSet::new(),
             only_agent: None,
         }
+    }
+}
+
+/// The agent to which its data ties a new instance, if any.
+pub(super) fn pinned_agent<'a>(
+    state: &'a ClusterState,
+    version: &'a AppVersion,
+    excluded: &BTreeSet<AgentId>,
+) -> Result<Option<&'a AgentId>, Obstacle<'a>> {
+    if version.spec.needs_project_volume() {
+        return project_volume::agent_for(state, version, excluded).map(Some);
+    }
+    match host_paths::earlier_writer(state, version) {
+        Some(row) => Err(Obstacle::Writer(&row.id)),
+        None => Ok(only_agent(state, version)),
     }
 }
 

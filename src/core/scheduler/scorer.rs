@@ -134,6 +134,14 @@ impl Scorer {
         }
     }
 
+    /// Removes one instance of the app itself on an agent from the counts.
+    pub(super) fn remove_own_instance(&mut self, agent: &AgentInfo) {
+        for spread in &mut self.spreads {
+            let value = spread.value_id(agent);
+            spread.add(value, -1);
+        }
+    }
+
     /// Counts an agent that has an instance of another app.
     pub(super) fn record_other_app(&mut self, app: &AppId, agent: &AgentInfo) {
         for affinity in self.affinities.iter_mut().filter(|affinity| affinity.app == *app) {

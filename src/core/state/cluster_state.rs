@@ -100,6 +100,8 @@ pub struct ClusterState {
     pub group_versions: Table<SpecVersion, GroupVersionRow>,
     /// Includes expunged instances.
     pub instances: Table<InstanceId, InstanceRow>,
+    #[serde(skip_serializing_if = "super::Rooms::is_empty")]
+    pub rooms: super::Rooms,
     /// The persistent volumes that agents have reported.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volumes: Table<(AgentId, InstanceId), VolumeRow>,

@@ -346,6 +346,9 @@ pub enum Command {
     /// Gives pending instances with volumes the version of their next task. Proposed by `controllers::instances`, from
     /// [`Level::V0_5`] on. Refused unless the app has the version `expected`.
     SetVersion { app: AppId, expected: SpecVersion, version: SpecVersion, instances: Vec<InstanceId> },
+    /// Stops tasks for pending instances of a higher priority, and records where these will fit. Proposed by
+    /// `controllers::scheduling`, from [`Level::V0_5`] on. Refused when a priority, an agent or one of the instances has changed.
+    MakeRoom(Box<super::MakeRoom>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -522,6 +525,7 @@ impl Command {
             Self::CancelDeployment { .. } => "cancel_deployment",
             Self::CreateInstances { .. } => "create_instances",
             Self::SetVersion { .. } => "set_version",
+            Self::MakeRoom(_) => "make_room",
             Self::SetInstances { .. } => "set_instances",
             Self::SetAutoscaling { .. } => "set_autoscaling",
             Self::Autoscale { .. } => "autoscale",

@@ -42,6 +42,7 @@ mod recoveries;
 pub mod refusal;
 mod releases;
 mod requests;
+mod rooms;
 pub mod rows;
 mod scoped;
 mod sealed;
@@ -89,6 +90,7 @@ pub use recoveries::{Recoveries, Recovery, RecoveryChange, RecoveryPhase};
 pub use refusal::Refusal;
 pub use releases::{DeploymentExtra, RELEASES_MAX, Release, ReleaseOutcome};
 pub use requests::{RequestResult, RequestRow};
+pub use rooms::{AwaitedRoom, MakeRoom, ROOM_KEPT_FOR, Rooms, VacatedRoom};
 pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,
     EndedDeployment, InstanceRow, LaunchDelay, TaskDrain, TaskFailure, TaskRow,

@@ -19,6 +19,12 @@ impl ClusterState {
         }
     }
 
+    /// The priority of all instances of an owner, also of outdated ones.
+    pub fn priority_of(&self, owner: &AppId) -> i32 {
+        let version = self.version_to_launch(owner).and_then(|at| self.versions.get(&(owner.clone(), at)));
+        version.map_or(0, |version| version.spec.lifecycle.priority)
+    }
+
     /// The definition that an instance runs.
     pub fn app_version_of(&self, instance: &InstanceRow) -> Option<&AppVersion> {
         let version = match instance.owner() {

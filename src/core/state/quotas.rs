@@ -183,12 +183,7 @@ impl ClusterState {
     pub fn cut_to_quota(&self, role: &str, offered: &Resources) -> Resources {
         let mut allowed = offered.clone();
         for limit in self.role_limits(role) {
-            let amount = match limit.kind {
-                ResourceKind::Cpus => &mut allowed.cpus,
-                ResourceKind::Mem => &mut allowed.mem,
-                ResourceKind::Disk => &mut allowed.disk,
-                ResourceKind::Gpus => &mut allowed.gpus,
-            };
+            let amount = allowed.amount_mut(limit.kind);
             *amount = limit.left().min(*amount);
         }
         allowed

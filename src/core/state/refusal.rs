@@ -61,6 +61,9 @@ pub enum Refusal {
     /// The agent has too few free resources, is unreachable or draining. The next scheduling cycle tries again.
     #[error("agent {agent} can no longer take instance {instance}")]
     OfferStale { agent: AgentId, instance: InstanceId },
+    /// The scheduler decides again.
+    #[error("the room for '{0}' was planned on an earlier state")]
+    RoomStale(AppId),
     #[error("{0}")]
     QuotaExceeded(Box<super::QuotaExceeded>),
     /// Without the instance, fewer instances would serve than the command allows.

@@ -93,6 +93,15 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
     follow(&mut view.instances, &old.instances, &new.instances, |_, row| {
         scope.covers_app(&row.app).then(|| Arc::clone(row))
     });
+    follow(&mut view.rooms.vacated, &old.rooms.vacated, &new.rooms.vacated, |(app, ..), row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.rooms.awaited, &old.rooms.awaited, &new.rooms.awaited, |app, row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.rooms.stopped_for, &old.rooms.stopped_for, &new.rooms.stopped_for, |instance, row| {
+        instance.app().filter(|app| scope.covers_app(app)).map(|_| Arc::clone(row))
+    });
     follow(&mut view.volumes, &old.volumes, &new.volumes, |_, row| {
         // The volume of a project is named after its group, which may be the scope itself.
         let is_covered = |app: &AppId| {

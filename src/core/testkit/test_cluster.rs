@@ -9,7 +9,7 @@ use crate::domain::{
 };
 use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
 use crate::requests::{Request, RequestContext, RequestError, StartedDeployment, plan_request};
-use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, run_cycle};
+use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, make_room, run_cycle};
 use crate::state::invariants::broken_invariants;
 use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placement, apply};
 
@@ -170,6 +170,20 @@ impl TestCluster {
         report
     }
 
+    /// Runs a scheduling cycle, and makes room for what it has left. Returns the number of placements and commands.
+    pub fn schedule(&mut self) -> usize {
+        let report = self.place();
+        let claimants = self.placement_index.claimants(&self.state, &report.blocked, self.now);
+        let changes = make_room(&self.state, &claimants, &Default::default(), self.now);
+        let count = changes.len();
+        if count > 0 {
+            let applied =
+                self.record(changes.into_iter().map(|it| Command::MakeRoom(Box::new(it))).collect());
+            assert_eq!(applied.refusals, [], "decisions on an unchanged state are accepted");
+        }
+        report.placements.len() + count
+    }
+
     /// Places pending instances on an agent without the scheduler.
     pub fn place_on(&mut self, agent: &str, ids: &[InstanceId]) {
         let placement = |id: &InstanceId| {
@@ -312,11 +326,20 @@ impl TestCluster {
         self.settle_with(|_| {});
     }
 
+    /// Settles the cluster now, and after each second of `time`.
+    pub fn run_for(&mut self, time: Duration) {
+        self.settle();
+        for _ in 0..time.as_secs() {
+            self.advance_time(Duration::from_secs(1));
+            self.settle();
+        }
+    }
+
     /// Like [`TestCluster::settle`], but calls `watch` after every round.
     pub fn settle_with(&mut self, mut watch: impl FnMut(&ClusterState)) {
         let mut rounds = 0;
         loop {
-            let changes = self.plan() + self.place().placements.len() + self.apply_agent_updates();
+            let changes = self.plan() + self.schedule() + self.apply_agent_updates();
             watch(&self.state);
             if changes == 0 {
                 return;

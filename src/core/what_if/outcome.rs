@@ -25,6 +25,8 @@ pub struct Outcome {
     /// Deployments that were already running for the apps in `changes`. The simulation assumes that their tasks become
     /// healthy.
     pub deployments: Vec<DeploymentId>,
+    /// How many instances of the first app or run would be stopped for the second, which has a higher priority.
+    pub stopped_for: BTreeMap<(AppId, AppId), usize>,
     pub free_before: FreeResources,
     pub free_after: FreeResources,
 }
@@ -106,6 +108,7 @@ impl Outcome {
             apps: Vec::new(),
             changes: Vec::new(),
             deployments: Vec::new(),
+            stopped_for: simulation.stopped_for.clone(),
             free_before: FreeResources::of(before, ineligible_agents),
             free_after: FreeResources::of(after, simulation.ineligible_agents()),
         };

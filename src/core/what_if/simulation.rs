@@ -1,13 +1,13 @@
 //! Runs planner, scheduler and `state::apply` on a copy of the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::simulated_agent_updates;
-use crate::domain::{AgentId, AppId, InstanceId, Strategy, Timestamp};
+use crate::domain::{AgentId, AppId, InstanceId, Strategy, TaskId, Timestamp};
 use crate::planner;
 use crate::scheduler::{
-    CycleReport, Explanation, IneligibleAgents, IneligibleReason, PlacementIndex, explain,
+    CycleReport, Explanation, IneligibleAgents, IneligibleReason, PlacementIndex, explain, make_room,
 };
 use crate::state::{Applied, ClusterState, Command, LogEntry, apply};
 
@@ -26,6 +26,8 @@ pub struct Simulation {
     strategy: Strategy,
     placement_index: PlacementIndex,
     ids_created: u64,
+    /// How many instances of the first app were stopped for the second.
+    pub(super) stopped_for: BTreeMap<(AppId, AppId), usize>,
 }
 
 impl Simulation {
@@ -38,6 +40,7 @@ impl Simulation {
             strategy: Strategy::default(),
             placement_index: PlacementIndex::default(),
             ids_created: 0,
+            stopped_for: BTreeMap::new(),
         }
     }
 
@@ -85,8 +88,9 @@ impl Simulation {
             }
             let (planned, next_timeout) = self.plan();
             let report = self.place();
+            let changed_rooms = self.make_room(&report);
             let updates = self.apply_agent_updates();
-            if planned + report.placements.len() + updates > 0 {
+            if planned + report.placements.len() + changed_rooms + updates > 0 {
                 continue;
             }
             // Skip to the end of the next backoff or unreachable timeout.
@@ -138,6 +142,23 @@ impl Simulation {
             self.record(vec![Command::LaunchTasks { placements, seen_at }]);
         }
         report
+    }
+
+    /// Returns the number of commands.
+    fn make_room(&mut self, report: &CycleReport) -> usize {
+        let claimants = self.placement_index.claimants(&self.state, &report.blocked, self.now);
+        let excluded: BTreeSet<AgentId> = self.ineligible_agents.keys().cloned().collect();
+        let changes = make_room(&self.state, &claimants, &excluded, self.now);
+        let count = changes.len();
+        for change in &changes {
+            for stopped in change.stop.iter().filter_map(TaskId::app) {
+                *self.stopped_for.entry((stopped, change.app.clone())).or_default() += 1;
+            }
+        }
+        if count > 0 {
+            self.record(changes.into_iter().map(|change| Command::MakeRoom(Box::new(change))).collect());
+        }
+        count
     }
 
     fn apply_agent_updates(&mut self) -> usize {

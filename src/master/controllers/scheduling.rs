@@ -14,8 +14,8 @@ use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderSt
 use platformd_base::env::blocking;
 use platformd_base::store::{OfferHold, OfferedAgents, View};
 use platformd_base::telemetry::SchedulingMetrics;
-use platformd_core::domain::{AgentId, Strategy, Timestamp};
-use platformd_core::scheduler::{CycleReport, PlacementIndex, placements_per_cycle};
+use platformd_core::domain::{AgentId, AppId, SpecVersion, Strategy, Timestamp};
+use platformd_core::scheduler::{CycleReport, PlacementIndex, make_room, placements_per_cycle};
 use platformd_core::state::{ClusterState, Command, Placement};
 
 /// How often to check again while instances are pending and agents are ineligible. A message from a silent
@@ -28,6 +28,9 @@ const PLACEMENTS_PER_ENTRY: usize = 1_024;
 /// With this many pending instances, a cycle takes about 4 ms and therefore runs on a thread for blocking work.
 const BLOCKING_CYCLE_MIN: usize = 1_024;
 
+/// Making room reads all tasks. It happens at most this often, and takes at most a tenth of the time.
+const MAKE_ROOM_INTERVAL: Duration = Duration::from_millis(200);
+
 pub(super) struct Scheduling {
     store: LeaderStore,
     eligibility: AgentEligibility,
@@ -39,6 +42,7 @@ pub(super) struct Scheduling {
     metrics: SchedulingMetrics,
     placement_index: PlacementIndex,
     burst: PendingBurst,
+    make_room_at: Instant,
 }
 
 impl Scheduling {
@@ -60,6 +64,7 @@ impl Scheduling {
             metrics,
             placement_index: PlacementIndex::new(strategy),
             burst: PendingBurst::default(),
+            make_room_at: Instant::now(),
         }
     }
 
@@ -74,7 +79,7 @@ impl Scheduling {
         }
         if !self.placement_index.has_pending() {
             LeaderStats::set(&self.stats.pending, 0);
-            return Ok(None);
+            return self.make_room(&[]).await;
         }
         let hold =
             if std::mem::take(&mut self.needs_offered) { OfferHold::Exclusive } else { OfferHold::Recent };
@@ -90,7 +95,41 @@ impl Scheduling {
             (!report.blocked.is_empty() && has_ineligible).then(|| started_at + INELIGIBLE_CHECK_INTERVAL);
         let next_check_at = report.next_check_at.map(|moment| instant_of(moment, now));
         self.launch(report.placements, view.index).await?;
-        Ok([next_check_at, recheck_at, self.needs_offered.then_some(started_at)].into_iter().flatten().min())
+        let room_at = self.make_room(&report.blocked).await?;
+        let wake_at = [next_check_at, recheck_at, room_at, self.needs_offered.then_some(started_at)];
+        Ok(wake_at.into_iter().flatten().min())
+    }
+
+    /// Makes room for what the last cycle has left. Returns when to try again.
+    async fn make_room(
+        &mut self,
+        blocked: &[(AppId, SpecVersion)],
+    ) -> Result<Option<Instant>, ControllerError> {
+        let (view, now) = self.store.snapshot();
+        let claimants = self.placement_index.claimants(&view, blocked, now);
+        let (next_check_at, started_at) =
+            (claimants.next_check_at.map(|at| instant_of(at, now)), Instant::now());
+        if !claimants.need_pass(&view) {
+            return Ok(next_check_at);
+        }
+        if started_at < self.make_room_at {
+            return Ok(Some(self.make_room_at));
+        }
+        let ineligible = self.ineligible.agents(&self.eligibility, &view).clone();
+        let stopped_before = view.rooms.stopped_for.clone();
+        let changes = blocking(move || make_room(&view, &claimants, &ineligible, now)).await;
+        self.make_room_at = started_at + MAKE_ROOM_INTERVAL.max(started_at.elapsed() * 10);
+        if changes.is_empty() {
+            return Ok(next_check_at);
+        }
+        let commands = changes.into_iter().map(|change| Command::MakeRoom(Box::new(change))).collect();
+        self.store.propose_without_events(commands).await?;
+        for change in self.store.snapshot().0.rooms.stopped_for.changes_since(&stopped_before) {
+            if let Some((app, other)) = change.key.app().zip(change.after) {
+                self.metrics.preemption(app.owner().scope_path(), other.owner().scope_path());
+            }
+        }
+        Ok(next_check_at)
     }
 
     async fn decide(

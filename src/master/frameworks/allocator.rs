@@ -12,6 +12,7 @@ pub(super) use self::round::{Candidate, RoundResult};
 use super::FrameworkOffer;
 use super::agent_offers::{AgentOffers, Filter, REPEAT_INTERVAL};
 use platformd_core::domain::{AgentId, FrameworkId, OfferId, Resources, Scalar, Timestamp};
+use platformd_core::scheduler::HeldRoom;
 use platformd_core::state::ClusterState;
 
 #[derive(Default)]
@@ -32,6 +33,8 @@ pub(super) struct Allocator {
     quota_left: (Vec<Scalar>, Timestamp),
     /// When revivals or changes of quotas that were put off are due.
     postponed_until: Option<Timestamp>,
+    /// As of the last round.
+    pub(super) held: HeldRoom,
 }
 
 /// What the allocator knows about one framework.
@@ -185,7 +188,10 @@ impl Allocator {
     /// When [`Self::run_round`] has something to do.
     pub(super) fn next_check_at(&self, now: Timestamp) -> Option<Timestamp> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        [(!self.changed.is_empty()).then_some(now), timer, self.postponed_until].into_iter().flatten().min()
+        [(!self.changed.is_empty()).then_some(now), timer, self.postponed_until, self.held.ends_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Call when a quota, or what counts for one, may have changed.

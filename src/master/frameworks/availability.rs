@@ -4,7 +4,7 @@ use platformd_core::domain::framework::Abilities;
 use platformd_core::domain::{
     ANY_ROLE, AcceptedRoles, FrameworkId, Reserved, ResourcePools, Resources, Scalar, Timestamp,
 };
-use platformd_core::scheduler::IneligibleAgents;
+use platformd_core::scheduler::{HeldRoom, IneligibleAgents};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
 /// An agent with less than both of these free is not offered. Source: Mesos.
@@ -44,12 +44,19 @@ pub(super) struct Availability<'a> {
     pub(super) row: &'a AgentRow,
     available: Resources,
     pools: Option<ResourcePools>,
+    /// The part that belongs to apps and runs.
+    held: Resources,
     /// Why it gets no tasks now.
     problem: Option<String>,
 }
 
 impl<'a> Availability<'a> {
-    pub(super) fn of(state: &'a ClusterState, ineligible: &IneligibleAgents, row: &'a AgentRow) -> Self {
+    pub(super) fn of(
+        state: &'a ClusterState,
+        ineligible: &IneligibleAgents,
+        held: &HeldRoom,
+        row: &'a AgentRow,
+    ) -> Self {
         let problem = match ineligible.get(&row.info.id) {
             _ if row.availability != AgentAvailability::Registered => Some("agent is unreachable".to_owned()),
             _ if state.drains.contains(&row.info.id) => Some("agent is draining".to_owned()),
@@ -60,13 +67,20 @@ impl<'a> Availability<'a> {
             Some(reason) => Some(reason.sentence()),
             None => row.conditions.disk_pressure.clone(),
         };
-        Self { state, row, available: row.available(), pools: row.pools(), problem }
+        Self {
+            state,
+            row,
+            available: row.available(),
+            pools: row.pools(),
+            held: held.total_on(&row.info.id),
+            problem,
+        }
     }
 
     pub(super) fn free(&self, role: &str) -> Resources {
         match &self.pools {
-            None => self.available.clone(),
-            Some(pools) => pools.available_to(&AcceptedRoles::of([ANY_ROLE, role])),
+            None => self.available.minus(&self.held),
+            Some(pools) => pools.available_to(&AcceptedRoles::of([ANY_ROLE, role])).minus(&self.held),
         }
     }
 

@@ -64,7 +64,7 @@ impl Manager {
         if row.suppressed.contains(role) {
             return Some(Obstacle::Suppressed);
         }
-        let availability = Availability::of(&self.state, &self.ineligible, agent);
+        let availability = Availability::of(&self.state, &self.ineligible, &self.allocator.held, agent);
         let resources = match availability.offerable(role, row.info.abilities) {
             Ok(resources) => resources,
             Err(obstacle) => return Some(obstacle),

@@ -115,6 +115,10 @@ pub(crate) fn format_what_if(outcome: &Outcome, lost: &[String]) -> String {
         outcome.changes.iter().map(|it| change(it, lost)),
         outcome.changes_omitted,
     );
+    let preemptions = outcome.preemptions.iter();
+    let preemptions = preemptions
+        .map(|it| format!("{} of {} for {}", count_of(it.instances, "instance"), it.app, it.stopped_for));
+    push_section(&mut lines, "Stopped for a higher priority:", preemptions, 0);
     let free = |it: &FreeResources| {
         format!("{} CPUs and {} MiB of memory on {}", it.cpus, it.mem, count_of(it.agents, "agent"))
     };

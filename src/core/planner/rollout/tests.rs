@@ -1,6 +1,7 @@
 //! Upgrades from start to end: phases, failures and rollbacks.
 
 mod crashes;
+mod missing;
 
 use std::time::Duration;
 
@@ -133,7 +134,7 @@ fn replaces_old_instances_of_lost_agent_only_while_upgrade_relies_on_them() {
 #[test]
 fn restarts_old_instances_without_backoff_of_failing_new_version() {
     let (mut cluster, old) = running(&web(2).backoff(60 * SECOND));
-    cluster.deploy(&web(2).backoff(60 * SECOND).cmd("exit 1"));
+    cluster.deploy(&web(2).backoff(120 * SECOND).cmd("exit 1"));
     for id in start_new(&mut cluster, &old) {
         cluster.report_state(&id, TaskState::Failed);
     }
@@ -522,9 +523,9 @@ fn capacity(state: &ClusterState) -> u32 {
 }
 
 /// The smallest capacity that the app's bounds allow.
-fn floor(state: &ClusterState) -> u32 {
+fn floor(state: &ClusterState, missing: u32) -> u32 {
     let spec = &state.current(&id()).unwrap().spec;
-    Bounds::of(spec.instances, &spec.upgrade).min_healthy
+    Bounds::of(spec.instances, missing, &spec.upgrade).min_healthy
 }
 
 proptest! {
@@ -538,6 +539,7 @@ proptest! {
         let (mut cluster, _) = running(&web(3));
         for (action, a, b) in steps {
             let before = capacity(&cluster.state);
+            let missing = rollout_counts(&cluster.state, &id(), cluster.now()).may_miss;
             let live: Vec<InstanceId> = cluster.state.instances.values()
                 .filter(|row| row.is_live()).map(|row| row.id.clone()).collect();
             let picked = live.get(usize::from(a) % live.len().max(1));
@@ -572,7 +574,7 @@ proptest! {
                 }
                 _ => cluster.advance_time(u32::from(b) * SECOND),
             }
-            let (after, floor) = (capacity(&cluster.state), floor(&cluster.state));
+            let (after, floor) = (capacity(&cluster.state), floor(&cluster.state, missing));
             prop_assert!(after >= before.min(floor), "{before} -> {after}, at least {floor}, step {action}");
         }
         for agent in ["a1", "a2"] {

@@ -2,8 +2,8 @@
 
 use super::unmet_requirement::{AgentCheck, UnmetRequirement};
 use crate::domain::AppVersion;
-use crate::scheduler::IneligibleAgents;
 use crate::scheduler::requirements::Requirements;
+use crate::scheduler::{HeldRoom, IneligibleAgents};
 use crate::state::{ClusterState, InstanceRow};
 
 /// Why the agent with the data of a running instance could not start `new` in its place.
@@ -21,8 +21,8 @@ pub fn successor_obstacle(state: &ClusterState, row: &InstanceRow, new: &AppVers
         None => row.has_volumes || has_image_data,
     };
     let agent = state.agents.get(&task.agent).filter(|_| is_bound)?;
-    let none = IneligibleAgents::new();
-    let unmet = AgentCheck::new(state, new, &requirements, &none, Some(task)).unmet(agent);
+    let (none, held) = (IneligibleAgents::new(), HeldRoom::of(state, state.now));
+    let unmet = AgentCheck::new(state, new, &requirements, &none, Some(task), &held).unmet(agent);
     // Those of an instance with volumes were checked when it got them.
     let violation = requirements.constraints.violation(&agent.info).filter(|_| !row.has_volumes);
     let why = unmet.first().map(UnmetRequirement::message);

@@ -11,7 +11,7 @@ use crate::scheduler::constraints::ConstraintSet;
 use crate::scheduler::free_capacity::AgentCapacity;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::view::drain_reason;
-use crate::scheduler::{IneligibleAgents, IneligibleReason, feasibility, ports};
+use crate::scheduler::{HeldRoom, IneligibleAgents, IneligibleReason, feasibility, ports};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, QuotaExceeded, TaskRow};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +82,7 @@ pub(super) struct AgentCheck<'a> {
     ineligible_agents: &'a IneligibleAgents,
     /// The latest task of the pending instance, if it must restart on the agent that has its volumes.
     returning: Option<&'a TaskRow>,
+    held: &'a HeldRoom,
     pub(super) quota: Option<Arc<QuotaExceeded>>,
 }
 
@@ -92,6 +93,7 @@ impl<'a> AgentCheck<'a> {
         requirements: &'a Requirements,
         ineligible_agents: &'a IneligibleAgents,
         returning: Option<&'a TaskRow>,
+        held: &'a HeldRoom,
     ) -> Self {
         // Constraints were checked when the volumes were created.
         let constraints = app_version.spec.constraints.iter().filter(|_| returning.is_none());
@@ -110,6 +112,7 @@ impl<'a> AgentCheck<'a> {
             constraints: constraints.collect(),
             ineligible_agents,
             returning,
+            held,
         }
     }
 
@@ -162,10 +165,9 @@ impl<'a> AgentCheck<'a> {
         if let Some(task) = self.returning {
             released.to_mut().release(task);
         }
-        self.add_shortages(
-            &AgentCapacity::of_any_availability(&released, false, AgentRow::available),
-            &mut unmet,
-        );
+        let mut capacity = AgentCapacity::of_any_availability(&released, false, AgentRow::available);
+        capacity.hide(self.held, self.requirements);
+        self.add_shortages(&capacity, &mut unmet);
         unmet
     }
 

@@ -9,6 +9,8 @@ use crate::domain::{
     AgentId, AgentInfo, Capabilities, HOSTNAME, InstanceId, ResourcePools, Resources, TaskId, attribute_value,
 };
 use crate::scheduler::hash_map::FixedHashMap;
+use crate::scheduler::held_room::{HeldRoom, Hold, unheld};
+use crate::scheduler::ports::NamedPorts;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{ports, rank};
 use crate::state::{AgentRow, Placement, TaskRow};
@@ -35,6 +37,8 @@ pub(super) struct Agent {
     pub(super) available: Resources,
     /// Free resources by role, if the agent reserves resources for roles.
     pools: Option<ResourcePools>,
+    /// The part of `available` that is held for apps, without what the last cycle has placed in it.
+    holds: Vec<Hold>,
     /// See [`rank::spread_score`].
     pub(super) score: u32,
     pub(super) tie_breaker: u16,
@@ -56,9 +60,11 @@ impl Agent {
 
     /// Whether an instance fits, regardless of its constraints.
     pub(super) fn has_room(&self, requirements: &Requirements) -> bool {
-        let accepted = &requirements.accepted;
-        self.is_eligible()
-            && requirements.fits(&ResourcePools::available_of(self.pools.as_ref(), &self.available, accepted))
+        self.is_eligible() && requirements.fits_beside(self.available_to(requirements), &self.holds)
+    }
+
+    fn available_to(&self, requirements: &Requirements) -> Cow<'_, Resources> {
+        ResourcePools::available_of(self.pools.as_ref(), &self.available, &requirements.accepted)
     }
 
     /// Used share of CPUs or memory, in millionths.
@@ -112,6 +118,8 @@ pub(super) struct Agents {
     improved_start: u64,
     excluded: BTreeSet<AgentId>,
     assumed: Vec<u32>,
+    /// Agents with holds.
+    holding: Vec<u32>,
 }
 
 impl Agents {
@@ -135,6 +143,7 @@ impl Agents {
             row: None,
             available: Resources::default(),
             pools: None,
+            holds: Vec::new(),
             score: 0,
             tie_breaker: rank::tie_breaker(id),
             class: NO_CLASS,
@@ -202,10 +211,24 @@ impl Agents {
         }
     }
 
+    /// Replaces the holds of all agents.
+    pub(super) fn hold(&mut self, held: HeldRoom) {
+        let mut holds: BTreeMap<u32, Vec<Hold>> = self.holding.drain(..).map(|at| (at, Vec::new())).collect();
+        holds.extend(held.by_agent.into_iter().map(|(id, holds)| (self.number(&id), holds)));
+        for (number, holds) in holds {
+            self.holding.extend((!holds.is_empty()).then_some(number));
+            let agent = &mut self.agents[number as usize];
+            if std::mem::replace(&mut agent.holds, holds) != agent.holds {
+                self.record_improvement(number);
+            }
+        }
+    }
+
     /// Places an instance on the agent of its latest task, which keeps that task's resources for it.
     pub(super) fn place_returning(
         &mut self,
         requirements: &Requirements,
+        named_ports: &NamedPorts,
         instance: &InstanceId,
         task: &TaskRow,
     ) -> Returning {
@@ -224,7 +247,7 @@ impl Agents {
             return Returning::Blocked;
         }
         let attempt = task.attempt.saturating_add(1);
-        Returning::Placed(Box::new(self.place(number, requirements, instance.clone(), attempt)))
+        Returning::Placed(Box::new(self.place(number, requirements, named_ports, instance.clone(), attempt)))
     }
 
     /// Places an instance on an agent that [has room](Agent::has_room) for it.
@@ -232,6 +255,7 @@ impl Agents {
         &mut self,
         number: u32,
         requirements: &Requirements,
+        named_ports: &NamedPorts,
         instance: InstanceId,
         attempt: u32,
     ) -> Placement {
@@ -240,10 +264,17 @@ impl Agents {
         let ports = if requirements.ports.is_empty() {
             Vec::new()
         } else {
-            let free = ResourcePools::available_of(agent.pools.as_ref(), &agent.available, accepted);
+            let app = requirements.app.as_ref();
+            let free = unheld(agent.available_to(requirements), &agent.holds, app);
             let seed = ports::seed_of(&TaskId::of(&instance, attempt));
             let freed = agent.row.as_ref().map(|row| row.freed_ports.as_slice()).unwrap_or_default();
-            let ports = ports::assign(&requirements.ports, &free.ports, freed, seed);
+            let ports = ports::assign(
+                &requirements.ports,
+                &free.ports,
+                freed,
+                &|port| named_ports.contains(port),
+                seed,
+            );
             assert!(ports.is_some(), "{} has no {:?} in {}", agent.id, requirements.ports, free.ports);
             ports.unwrap_or_default()
         };
@@ -263,8 +294,13 @@ impl Agents {
             available.ports = available.ports.minus(&resources.ports);
         }
         let agent_id = agent.id.clone();
+        let own = agent.holds.iter().position(|hold| Some(&hold.app) == requirements.app.as_ref());
+        let used_hold = own.map(|at| agent.holds.remove(at));
         if !std::mem::replace(&mut agent.is_assumed, true) {
             self.assumed.push(number);
+        }
+        if used_hold.is_some() {
+            self.record_improvement(number);
         }
         self.update_leaf(number);
         let reserved_part = reserved_part.unwrap_or_default();

@@ -19,6 +19,7 @@ pub(super) struct App {
     pub(super) version: Option<SpecVersion>,
     /// The first version with the current configuration.
     pub(super) config: SpecVersion,
+    pub(super) priority: i32,
     failed_starts: Vec<FailedStarts>,
     /// When the backoff after failures ends: first for earlier configurations, then for the current configuration.
     backoffs_until: [Option<Timestamp>; 2],
@@ -37,6 +38,7 @@ impl App {
             // All indexed instances were created before this configuration.
             self.instances.values_mut().for_each(|instances| instances.current = 0);
         }
+        self.priority = state.priority_of(id);
         self.failed_starts = state.failed_starts(id);
         let versions = [SpecVersion::default(), self.version.unwrap_or_default()];
         self.backoffs_until = versions.map(|version| Some(state.launch_delay(id, version)?.until()));
@@ -74,8 +76,8 @@ impl App {
 pub(super) struct PendingInstances {
     /// Pending instances with the number of their next attempt.
     pub(super) pending: BTreeMap<QueueKey, u32>,
-    /// The group's key in the queue, and its number of pending instances when it was queued.
-    pub(super) queued: Option<(QueueKey, usize)>,
+    /// The group's priority and key in the queue, and its number of pending instances when it was queued.
+    pub(super) queued: Option<(i32, QueueKey, usize)>,
     /// `None` until instances are pending, and after changes that invalidate the demand.
     pub(super) demand: Option<Demand>,
 }
@@ -91,7 +93,6 @@ pub(super) struct Demand {
     /// Whether it is for the current configuration. Set by [`App::update_ranking`], as is `avoided`.
     pub(super) is_current: bool,
     pub(super) avoided: AvoidedAgents,
-    pub(super) needs_project_volume: bool,
     /// The search of the last cycle, as long as it can continue.
     pub(super) search: Option<Search>,
 }
@@ -100,7 +101,7 @@ impl Demand {
     pub(super) fn new(state: &ClusterState, app_version: &AppVersion, strategy: Strategy) -> Self {
         let constraints = ConstraintSet::of(state, app_version);
         Self {
-            requirements: Requirements { constraints, ..Requirements::of_spec(&app_version.spec) },
+            requirements: Requirements { constraints, ..Requirements::of_app(state, app_version) },
             order: match Scorer::of(&app_version.spec, strategy) {
                 None => Order::Spread,
                 Some(scorer) if !scorer.has_preferences() => Order::Packed,
@@ -109,7 +110,6 @@ impl Demand {
             counts_from: app_version.last_config_change,
             is_current: true,
             avoided: AvoidedAgents::default(),
-            needs_project_volume: app_version.spec.needs_project_volume(),
             search: None,
         }
     }

@@ -5,7 +5,7 @@
 //!   ([`tree`]) over each class.
 //! * [`apps`]: pending instances, and the agents of the other instances.
 //! * [`search`]: finds the best agent for an instance.
-//! * [`roles`]: what quotas allow, and which role comes next.
+//! * [`definitions`]: fixed ports, low priorities and apps on every agent.
 //! * [`update`]: applies changes of the state.
 //!
 //! Placements of a cycle stay in the index as assumptions until the next update, which confirms or reverts
@@ -21,42 +21,47 @@
 
 mod agents;
 mod apps;
+mod definitions;
 #[cfg(test)]
 mod naive;
-mod roles;
 mod search;
 mod tree;
 mod update;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::agents::{Agents, Returning};
 use self::apps::{App, Demand};
-use self::roles::Roles;
+use self::definitions::Definitions;
 use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
 use super::hash_map::FixedHashMap;
-use super::project_volume::Obstacle;
-use super::requirements::{Requirements, only_agent};
+use super::held_room::HeldRoom;
+use super::make_room::{CLAIMANTS_MAX, Claimants, OVERTAKEN_FOR};
+use super::project_host;
+use super::requirements::{Requirements, pinned_agent};
+use super::roles::Roles;
 use super::scorer::Scorer;
-use super::{host_paths, project_host, project_volume};
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::policy::gate::Gate;
-use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
+use crate::state::{AgentRow, AppRow, ClusterState, DrainRow, InstanceRow, Placement, RunRow, Table};
 
 /// Maximum number of entries (about 10 MiB) that searches keep for the next cycle. Above it, all searches are dropped.
 const SEARCH_ENTRIES_MAX: usize = 1 << 18;
 
-type Queue = BTreeSet<(Timestamp, InstanceId, AppId, SpecVersion)>;
+/// The priority of an app version, and its instance that has been pending the longest.
+type QueueEntry = (Reverse<i32>, Timestamp, InstanceId, AppId, SpecVersion);
 
 /// The scheduler's data between cycles. A new index makes the same decisions, but reads the whole state first.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementIndex {
     agents: Agents,
     apps: FixedHashMap<AppId, App>,
-    /// App versions with pending instances, the longest pending first.
-    queue: Queue,
+    definitions: Definitions,
+    /// App versions with pending instances.
+    queue: BTreeSet<QueueEntry>,
     /// Number of pending instances in `queue`.
     pending: usize,
     /// Pending instances that must restart on the agents that have their volumes.
@@ -109,6 +114,7 @@ struct IndexedState {
     cluster: Option<ClusterId>,
     index: u64,
     agents: Table<AgentId, AgentRow>,
+    drains: Table<AgentId, DrainRow>,
     apps: Table<AppId, AppRow>,
     runs: Table<AppId, RunRow>,
     versions: Table<(AppId, SpecVersion), AppVersion>,
@@ -121,6 +127,7 @@ impl IndexedState {
             cluster: state.cluster.clone(),
             index: state.index,
             agents: state.agents.clone(),
+            drains: state.drains.clone(),
             apps: state.apps.clone(),
             runs: state.runs.clone(),
             versions: state.versions.clone(),
@@ -135,8 +142,9 @@ impl PlacementIndex {
         Self { strategy, ..Self::default() }
     }
 
-    /// Places pending instances on agents that are not in `excluded`, the longest pending first. If there
-    /// are quotas, the role with the smallest share comes first. An app that fits nowhere does not delay others. The report does not depend on earlier states of the index.
+    /// Places pending instances on agents that are not in `excluded`, by priority and then the longest pending first.
+    /// If there are quotas, the role with the smallest share comes first within a priority. An app that fits nowhere delays
+    /// others only by its [held room](HeldRoom). The report does not depend on earlier states of the index.
     ///
     /// Does not count why agents are rejected, because that requires a check of every agent. Use
     /// [`run_cycle`](super::run_cycle) or [`funnel`](super::funnel) for that.
@@ -159,19 +167,25 @@ impl PlacementIndex {
     ) -> CycleReport {
         self.update(state);
         self.agents.exclude(excluded);
+        let mut held = HeldRoom::of(state, now);
+        self.definitions.hold_uncovered(state, (&self.apps, &mut self.agents), &mut held);
+        let (roles, holds_end_at) = (Roles::new(state, &held.quota), held.ends_at);
+        self.agents.hold(held);
         let mut cycle = Cycle {
             state,
             excluded,
             now,
             max,
             report: CycleReport::default(),
-            roles: Roles::new(state),
+            roles,
             gate: Gate::new(state, now),
         };
         self.place_returning(state, &mut cycle);
         let queue = std::mem::take(&mut self.queue);
         if cycle.roles.has_quotas() {
-            self.place_by_share(&queue, &mut cycle);
+            for same_priority in Vec::from_iter(&queue).chunk_by(|a, b| a.0 == b.0) {
+                self.place_by_share(same_priority, &mut cycle);
+            }
         } else {
             for (.., app, version) in &queue {
                 if cycle.ends() {
@@ -182,7 +196,9 @@ impl PlacementIndex {
         }
         self.queue = queue;
         let mut report = cycle.report;
-        if let Some(at) = cycle.gate.next_check_at() {
+        for at in
+            cycle.gate.next_check_at().into_iter().chain(holds_end_at.filter(|_| !report.blocked.is_empty()))
+        {
             report.check_at(at);
         }
         if self.search_entries > SEARCH_ENTRIES_MAX {
@@ -192,6 +208,33 @@ impl PlacementIndex {
         }
         report.left = self.pending() - report.placements.len();
         report
+    }
+
+    /// Those that the last cycle found `blocked`, and for which [`make_room`](fn@super::make_room) may find a way.
+    pub fn claimants(
+        &self,
+        state: &ClusterState,
+        blocked: &[(AppId, SpecVersion)],
+        now: Timestamp,
+    ) -> Claimants {
+        let (mut claimants, mut seen) = (Claimants::default(), BTreeSet::new());
+        let has_runs = !state.runs.is_empty() || !state.frameworks.is_empty();
+        for (id, version) in blocked {
+            let Some(app) = self.apps.get(id) else { continue };
+            let queued = app.groups.get(version).and_then(|group| group.queued.as_ref());
+            let due = queued.filter(|_| has_runs).map(|(_, (since, _), _)| since.plus(OVERTAKEN_FOR));
+            let may_stop = app.priority > 0 || !self.definitions.below_default.is_empty();
+            let is_claimant = may_stop || due.is_some_and(|at| at <= now) || state.rooms.awaited.contains(id);
+            if is_claimant && seen.insert(id) {
+                claimants.versions.push((id.clone(), *version));
+            }
+            claimants.next_check_at =
+                claimants.next_check_at.into_iter().chain(due.filter(|at| *at > now)).min();
+        }
+        // Instances with volumes were tried first, whatever their priority.
+        claimants.versions.sort_by_key(|(id, _)| Reverse(self.apps.get(id).map(|app| app.priority)));
+        claimants.versions.truncate(CLAIMANTS_MAX);
+        claimants
     }
 
     /// Whether instances are pending in the state of the last update.
@@ -226,12 +269,12 @@ impl PlacementIndex {
                 report.add_pending(&row.app, 1).backing_off_until = Some(until);
                 continue;
             }
-            let requirements = Requirements::of_spec(&app_version.spec);
+            let requirements = Requirements::of_app(state, app_version);
             let growth = requirements.resources(&[]).minus(&task.resources);
             let placement = if roles.allowed(&row.app, &growth) == 0 {
                 Returning::Blocked
             } else if report.placements.len() < max {
-                self.agents.place_returning(&requirements, id, task)
+                self.agents.place_returning(&requirements, &self.definitions.named_ports, id, task)
             } else {
                 Returning::Later
             };
@@ -250,7 +293,7 @@ impl PlacementIndex {
     }
 
     /// Lets the roles take turns, always the one with the smallest share. Within a role, the order is that of `queue`.
-    fn place_by_share(&mut self, queue: &Queue, cycle: &mut Cycle<'_>) {
+    fn place_by_share(&mut self, queue: &[&QueueEntry], cycle: &mut Cycle<'_>) {
         let mut by_role: BTreeMap<&str, VecDeque<(usize, &AppId, SpecVersion)>> = BTreeMap::new();
         for (position, (.., app, version)) in queue.iter().enumerate() {
             by_role.entry(Roles::top_level(app)).or_default().push_back((position, app, *version));
@@ -295,14 +338,10 @@ impl PlacementIndex {
         let size = demand.requirements.resources(&[]);
         let possible = pending.min(cycle.max - report.placements.len());
         let count = possible.min(roles.turn(&size));
-        let only_agent = cycle.state.versions.get(&(id.clone(), version)).and_then(|it| {
-            if demand.needs_project_volume {
-                return Some(project_volume::agent_for(cycle.state, it, cycle.excluded));
-            }
-            let writer =
-                host_paths::earlier_writer(cycle.state, it).map(|row| Err(Obstacle::Writer(&row.id)));
-            writer.or_else(|| only_agent(cycle.state, it).map(Ok))
-        });
+        let only_agent = cycle
+            .state
+            .stored_version(id, version)
+            .and_then(|it| pinned_agent(cycle.state, it, cycle.excluded).transpose());
         let mut placements = match (count.min(roles.allowed(id, &size)), only_agent) {
             (0, _) | (_, Some(Err(_))) => Vec::new(),
             (allowed, Some(Ok(agent))) => self.place_on(agent, id, version, &mut demand, allowed),
@@ -395,7 +434,13 @@ impl PlacementIndex {
         while placements.len() < count {
             let Some(number) = search.next(Context::new(&self.agents, demand, instances)) else { break };
             let Some(((_, instance), attempt)) = group.pending.pop_first() else { break };
-            placements.push(self.agents.place(number, &demand.requirements, instance, attempt));
+            placements.push(self.agents.place(
+                number,
+                &demand.requirements,
+                &self.definitions.named_ports,
+                instance,
+                attempt,
+            ));
             let on_agent = instances.entry(number).or_default();
             on_agent.live += 1;
             on_agent.current += u32::from(demand.is_current);
@@ -432,7 +477,13 @@ impl PlacementIndex {
             && self.agents.get(number).has_room(requirements)
             && let Some(((_, instance), attempt)) = group.pending.pop_first()
         {
-            placements.push(self.agents.place(number, requirements, instance, attempt));
+            placements.push(self.agents.place(
+                number,
+                requirements,
+                &self.definitions.named_ports,
+                instance,
+                attempt,
+            ));
             let on_agent = instances.entry(number).or_default();
             on_agent.live += 1;
             on_agent.current += u32::from(demand.is_current);

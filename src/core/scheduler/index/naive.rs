@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 
 use crate::domain::{AgentId, AppVersion, TaskId, Timestamp};
 use crate::scheduler::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
-use crate::scheduler::free_capacity::FreeCapacity;
+use crate::scheduler::free_capacity::{AgentCapacity, FreeCapacity};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::scorer::Scorer;
-use crate::scheduler::{SchedulingView, feasibility, pending, ports, rank};
+use crate::scheduler::{HeldRoom, SchedulingView, feasibility, pending, ports, rank};
 use crate::state::{InstanceRow, Placement};
 
 pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleReport {
     let (mut free_capacity, mut report) = (FreeCapacity::of(view), CycleReport::default());
-    let queue = pending(view.state, now);
+    let (queue, mut held) = (pending(view.state, now), HeldRoom::of(view.state, now));
     for queued in &queue {
         if report.placements.len() >= PLACEMENTS_MAX {
             report.check_at(now);
@@ -30,12 +30,17 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
                 break;
             }
             let Some(placement) =
-                place_one(view, &free_capacity, queued.app_version, instance, &report.placements, now)
+                place_one(view, &free_capacity, &held, queued.app_version, instance, &report.placements, now)
             else {
                 report.blocked.push((queued.app.clone(), queued.version));
                 break;
             };
             free_capacity.take(&placement);
+            if let Some(holds) = held.by_agent.get_mut(&placement.agent)
+                && let Some(at) = holds.iter().position(|hold| hold.app == *queued.app)
+            {
+                holds.remove(at);
+            }
             report.placements.push(placement);
             left -= 1;
         }
@@ -47,14 +52,18 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
             report.add_pending(queued.app, left);
         }
     }
+    if let Some(at) = held.ends_at.filter(|_| !report.blocked.is_empty()) {
+        report.check_at(at);
+    }
     let all: usize = queue.iter().map(|queued| queued.instances.len()).sum();
     report.left = all - report.placements.len();
     report
 }
 
-fn place_one(
+fn place_one<'a>(
     view: &SchedulingView<'_>,
-    free_capacity: &FreeCapacity<'_>,
+    free_capacity: &FreeCapacity<'a>,
+    held: &HeldRoom,
     app_version: &AppVersion,
     instance: &InstanceRow,
     placements: &[Placement],
@@ -74,8 +83,15 @@ fn place_one(
         u32::try_from(recorded + placements.iter().filter(is_own).count()).unwrap()
     };
     let avoided = rank::AvoidedAgents::of(state, app_version, now);
-    let eligible =
-        free_capacity.agents.iter().filter(|capacity| feasibility::check(&requirements, capacity).is_ok());
+    let unheld = |capacity: &AgentCapacity<'a>| {
+        let mut capacity = capacity.clone();
+        capacity.hide(held, &requirements);
+        capacity
+    };
+    let eligible = free_capacity
+        .agents
+        .iter()
+        .filter(|capacity| feasibility::check(&requirements, &unheld(capacity)).is_ok());
     let mut scorer = Scorer::in_state(state, app_version, view.strategy, placements, None);
     let best = eligible.min_by_key(|capacity| {
         let info = &capacity.agent.info;
@@ -96,8 +112,17 @@ fn place_one(
     })?;
     let attempt = instance.task.as_ref().map_or(0, |task| task.attempt) + 1;
     let seed = ports::seed_of(&TaskId::of(&instance.id, attempt));
-    let free = best.available_to(&requirements.accepted);
-    let ports = ports::assign(&requirements.ports, &free.ports, &best.agent.freed_ports, seed).unwrap();
+    let free = unheld(best).available_to(&requirements.accepted).into_owned();
+    let specs = state.apps.iter().filter_map(|(app, _)| state.current(app));
+    let named: Vec<u16> = specs.flat_map(|it| ports::fixed(&it.spec.port_demands())).collect();
+    let ports = ports::assign(
+        &requirements.ports,
+        &free.ports,
+        &best.agent.freed_ports,
+        &|port| named.contains(&port),
+        seed,
+    )
+    .unwrap();
     let resources = requirements.resources(&ports);
     let reserved_part = best
         .pools

@@ -63,6 +63,7 @@ fn random_app((_, id, a, b): RandomBytes) -> AppBuilder {
         .instances(u32::from(b % 9))
         .cpus(f64::from(a % 9) / 8.0)
         .mem(f64::from(b % 7) * 20.0)
+        .priority([0, 0, 5, -5][usize::from(a / 16 % 4)])
         .cmd(&format!("{}", a % 2));
     let app = match b % 6 {
         0 => app.any_ports(usize::from(a % 3)),

@@ -1,10 +1,13 @@
 //! Updates the index with the rows that changed since the last state.
 
+use std::cmp::Reverse;
+use std::sync::Arc;
+
 use super::apps::{App, Demand};
 use super::{AssumedPlacement, IndexedState, PlacementIndex};
 use crate::domain::{AgentId, AppId, InstanceId, SpecVersion, Timestamp};
 use crate::scheduler::constraints;
-use crate::state::{ClusterState, InstanceRow};
+use crate::state::{AgentRow, ClusterState, InstanceRow};
 
 /// Removed agents stay in the index. It is rebuilt once it holds this many agents more than twice the number in the
 /// state.
@@ -65,10 +68,17 @@ impl PlacementIndex {
     fn update_agents(&mut self, old: &IndexedState, state: &ClusterState) {
         let mut attributes_changed = false;
         for change in state.agents.changes_since(&old.agents) {
+            let as_target = |row: &AgentRow| (row.availability, Arc::as_ptr(&row.info));
+            if change.before.map(|row| as_target(row)) != change.after.map(|row| as_target(row)) {
+                self.definitions.record_changed_agents();
+            }
             let known_agents = self.agents.len();
             let number = self.agents.number(change.key);
             attributes_changed |=
                 self.agents.record(number, change.after) && (number as usize) < known_agents;
+        }
+        if !state.drains.changes_since(&old.drains).is_empty() {
+            self.definitions.record_changed_agents();
         }
         self.agents.revert_assumed();
         if attributes_changed {
@@ -94,6 +104,7 @@ impl PlacementIndex {
         let apps = state.apps.changes_since(&old.apps).into_iter().map(|change| change.key);
         let runs = state.runs.changes_since(&old.runs).into_iter().map(|change| change.key);
         for id in apps.chain(runs) {
+            self.definitions.record(state, id);
             if let Some(app) = self.apps.get_mut(id) {
                 let version = app.version;
                 app.record(state, id);
@@ -208,6 +219,7 @@ impl PlacementIndex {
     /// For each version of an app with pending instances: creates the demand if it is missing, and updates the
     /// queue.
     fn update_queue(&mut self, id: &AppId, state: &ClusterState) {
+        self.definitions.record_changed_instances(id);
         let Some(app) = self.apps.get_mut(id) else { return };
         app.is_changed = false;
         for (version, group) in &mut app.groups {
@@ -228,13 +240,15 @@ impl PlacementIndex {
                 group.demand = Some(Demand::new(state, app_version, self.strategy));
             }
             let first = group.pending.first_key_value().filter(|_| app_version.is_some());
-            let queued = first.map(|(key, _)| (key.clone(), group.pending.len()));
-            if let Some(((since, instance), count)) = std::mem::replace(&mut group.queued, queued.clone()) {
-                self.queue.remove(&(since, instance, id.clone(), *version));
+            let queued = first.map(|(key, _)| (app.priority, key.clone(), group.pending.len()));
+            if let Some((priority, (since, instance), count)) =
+                std::mem::replace(&mut group.queued, queued.clone())
+            {
+                self.queue.remove(&(Reverse(priority), since, instance, id.clone(), *version));
                 self.pending -= count;
             }
-            if let Some(((since, instance), count)) = queued {
-                self.queue.insert((since, instance, id.clone(), *version));
+            if let Some((priority, (since, instance), count)) = queued {
+                self.queue.insert((Reverse(priority), since, instance, id.clone(), *version));
                 self.pending += count;
             }
         }

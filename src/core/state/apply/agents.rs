@@ -86,6 +86,7 @@ pub(super) fn register(
         task.inactive = false;
         if task.unreachable_since.take().is_some() {
             record.instance_event(row, InstanceChange::Reachable);
+            super::rollouts::record_reachability(state, &id, true);
             super::frameworks::record_reachability(state, &id);
         }
         state.update_role_usage(&id);
@@ -155,6 +156,7 @@ pub(super) fn mark_unreachable(
         if task.unreachable_since.is_none() {
             task.unreachable_since = Some(since);
             record.instance_event(row, InstanceChange::Unreachable);
+            super::rollouts::record_reachability(state, &id, false);
             super::frameworks::record_reachability(state, &id);
         }
         state.update_role_usage(&id);

@@ -82,6 +82,9 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
         correction.move_start(&mut task.launched_at);
     });
     update_rows(&mut state.drains, |row| correction.move_timer(&mut row.since, &mut row.deadline));
+    update_rows(&mut state.rooms.vacated, |room| {
+        correction.move_start(&mut room.since);
+    });
     update_rows(&mut state.stored_images, |image| {
         correction.move_start(&mut image.pushed_at);
     });

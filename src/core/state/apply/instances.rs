@@ -142,6 +142,7 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
     }
     forget_volumes(state, id);
     state.record_prepared_agent(id);
+    state.rooms.stopped_for.remove(id);
     if let Some(row) = state.instances.remove(id) {
         if let Some(task) = &row.task {
             state.by_agent.remove(&task.agent, id);

@@ -4,6 +4,7 @@
 
 mod agents;
 mod autoscaling;
+mod backoff;
 mod brake;
 mod clock;
 mod deployments;
@@ -22,6 +23,7 @@ mod recoveries;
 mod releases;
 mod replaced_versions;
 mod rollouts;
+mod rooms;
 mod secrets;
 mod tasks;
 mod volume_moves;
@@ -210,6 +212,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::StopTasks { tasks, reason } => tasks::stop(state, tasks, reason, record),
         Command::ReplaceUnhealthy { tasks } => failures::replace_unhealthy(state, tasks, record),
         Command::LaunchTasks { placements, seen_at } => tasks::launch(state, placements, *seen_at, record),
+        Command::MakeRoom(change) => rooms::make_room(state, change, record),
         Command::RecordStatuses { agent, statuses } => tasks::record_statuses(state, agent, statuses, record),
         Command::RecordEvidence { agent, task, evidence } => {
             failures::record_evidence(state, agent, task, evidence);
@@ -337,6 +340,7 @@ fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
     }
     deployments::drop_unused_versions(state);
     order::collect_garbage(state);
+    rooms::collect_garbage(state);
     images::drop_unused(state);
     state.drop_unused_secret_values();
     state.kv.collect_garbage(state.now);

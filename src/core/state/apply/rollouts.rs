@@ -103,10 +103,42 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         baseline: None,
         prepared_agents: Vec::new(),
         expects_listening,
+        missing: missing_instances(state, deployment, app).unwrap_or(0),
         ended_predecessor: ended_predecessor(state, deployment, app),
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);
+    }
+}
+
+/// See [`Rollout::missing`]. Instances that the deployment adds do not count.
+fn missing_instances(state: &ClusterState, deployment: &DeploymentRow, app: &AppId) -> Option<u32> {
+    let (row, current) =
+        state.apps.get(app).zip(state.current(app)).filter(|_| state.level() >= Level::V0_5)?;
+    let inherited = row.rollout.as_ref().map(|replaced| replaced.missing);
+    // Otherwise each attempt with a version that does not fit would excuse the instances that the last one has stopped.
+    if inherited.is_some() && !deployment.is_rollback {
+        return inherited;
+    }
+    let before = deployment.changes.iter().find(|change| change.app == *app).and_then(|change| change.before);
+    let before = before.and_then(|version| state.versions.get(&(app.clone(), version)));
+    let desired = current.spec.instances.min(before.map_or(u32::MAX, |before| before.spec.instances));
+    let is_placed = |row: &&InstanceRow| {
+        let is_reachable =
+            row.task.as_ref().is_none_or(|task| !task.is_live() || task.unreachable_since.is_none());
+        row.is_counted() && !row.is_pending() && is_reachable && state.has_traffic(row)
+    };
+    let placed = u32::try_from(state.app_instances(app).filter(is_placed).count()).unwrap_or(u32::MAX);
+    inherited.max(Some(desired.saturating_sub(placed)))
+}
+
+/// Records that an instance of an app has become unreachable, or reachable again.
+pub(super) fn record_reachability(state: &mut ClusterState, id: &InstanceId, is_reachable: bool) {
+    let app = state.instances.get(id).map(|row| row.app.clone()).filter(|_| state.level() >= Level::V0_5);
+    if let Some(app) = app.filter(|app| state.apps.get(app).is_some_and(|row| row.rollout.is_some()))
+        && let Some(rollout) = state.apps.get_mut(&app).and_then(|row| row.rollout.as_mut())
+    {
+        rollout.missing = rollout.missing.saturating_add_signed(if is_reachable { -1 } else { 1 });
     }
 }
 

@@ -1,19 +1,18 @@
 //! Applies commands about tasks: launches, stops, statuses.
 
 use super::Recorder;
+use super::backoff::{increase_delay, restart_delay};
 use super::drains::{drain_before_stop, request_stop};
 use super::failures;
 use super::instances::{remove, upgrade_pending};
 use super::rollouts::record_progress;
-use super::{last_good, order, owner, project_volumes};
+use super::{last_good, order, owner, project_volumes, rooms};
 use crate::domain::{
-    AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, Level, SpecVersion, TaskId, TaskState,
-    TaskStatus, Timestamp,
+    AgentId, AppVersion, Goal, HealthResult, InstanceId, TaskId, TaskState, TaskStatus, Timestamp,
 };
 use crate::state::event::InstanceChange;
 use crate::state::{
-    AgentAvailability, AppRow, ClusterState, InstanceRow, LaunchDelay, Placement, Refusal, TaskFailure,
-    TaskRow,
+    AgentAvailability, AppRow, ClusterState, InstanceRow, Placement, Refusal, TaskFailure, TaskRow,
 };
 
 pub(super) fn launch(
@@ -108,24 +107,11 @@ pub(super) fn launch_one(
         record.instance_event(row, InstanceChange::Launched);
         restart_delay(state, &app, version);
         state.use_prepared_agent(&app, &placement.agent);
+        rooms::record_launch(state, &app, &id, &placement.agent);
     }
     project_volumes::record_launch(state, &id, &placement.agent);
     state.update_role_usage(&id);
     Ok(())
-}
-
-/// Restarts the backoff of a version without changing its length. Called when a task launches or changes state.
-fn restart_delay(state: &mut ClusterState, app: &AppId, version: SpecVersion) {
-    let now = state.now;
-    let Some(delay) = state.launch_delay(app, version) else { return };
-    set_delay(state, app, version, LaunchDelay { reference: now, ..delay });
-}
-
-fn set_delay(state: &mut ClusterState, app: &AppId, version: SpecVersion, delay: LaunchDelay) {
-    let is_old = state.current(app).is_some_and(|current| version < current.last_config_change);
-    if let Some(row) = state.apps.get_mut(app) {
-        *(if is_old { &mut row.old_delay } else { &mut row.delay }) = Some(delay);
-    }
 }
 
 pub(super) fn stop(state: &mut ClusterState, tasks: &[TaskId], reason: &str, record: &mut Recorder) {
@@ -298,8 +284,10 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
     }
     state.update_role_usage(id);
     if !owner::record_task_end(state, &row, task, record) {
-        return remove(state, id, record);
+        remove(state, id, record);
+        return rooms::record_end(state, &row, task);
     }
+    rooms::record_end(state, &row, task);
     if let Some(row) = state.instances.get_mut(id) {
         row.pending_since = now;
         row.relocation_reason = None;
@@ -359,23 +347,4 @@ fn record_failure(app: &mut AppRow, row: &InstanceRow, task: &TaskRow) {
             version: row.version,
         });
     }
-}
-
-/// Delays the next launch if the task ended without a stop request, or failed its checks without ever being ready.
-fn increase_delay(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow, app_version: &AppVersion) {
-    let has_ended_by_itself = !task.is_stopping() && task.status.state.delays_launch();
-    let was_never_healthy =
-        state.level() >= Level::V0_3 && failures::is_unhealthy_kill(task) && task.ready_at.is_none();
-    if row.goal != Goal::Running
-        || !(has_ended_by_itself || was_never_healthy)
-        || !state.apps.contains(&row.app)
-    {
-        return;
-    }
-    let (now, backoff) = (state.now, app_version.spec.backoff);
-    let known = state.launch_delay(&row.app, row.version);
-    let recent = known.filter(|delay| now <= delay.reference.plus(backoff.max));
-    let pause = recent.map_or(backoff.initial, |delay| backoff.factor.times_duration(delay.pause));
-    let delay = LaunchDelay { pause: pause.min(backoff.max), reference: now };
-    set_delay(state, &row.app, row.version, delay);
 }

@@ -13,6 +13,7 @@ use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
 mod agents;
 mod any_commands;
+mod backoff;
 mod draining;
 mod events;
 mod failures;

@@ -46,9 +46,9 @@ fn some_app((id, a, b): RandomBytes) -> AppBuilder {
 
 /// Also advances the time, so that upgrades without capacity for a second set of instances continue.
 fn settle(test_cluster: &mut TestCluster) {
-    for _ in 0..3 {
+    for _ in 0..20 {
         test_cluster.settle();
-        test_cluster.advance_time(Duration::from_secs(10));
+        test_cluster.advance_time(Duration::from_secs(3));
     }
 }
 

@@ -11,7 +11,7 @@ use crate::frameworks::agent_offers::{AgentOffers, Lease, REPEAT_INTERVAL};
 use crate::frameworks::availability::Availability;
 use platformd_base::store::OfferHold;
 use platformd_core::domain::{AgentId, FrameworkId, OfferId, Resources, Timestamp};
-use platformd_core::scheduler::IneligibleAgents;
+use platformd_core::scheduler::{HeldRoom, IneligibleAgents};
 use platformd_core::state::ClusterState;
 use platformd_core::state::frameworks::FrameworkRow;
 
@@ -73,6 +73,9 @@ impl Allocator {
         while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             self.changed.extend(self.timers.pop_first().map(|(_, agent)| agent));
         }
+        let held = HeldRoom::of(state, now);
+        self.changed.extend(held.changed_agents(&self.held).cloned());
+        self.held = held;
         // Agents that change all the time must not keep the others waiting.
         let start = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let count = (ROUND_PAIRS_MAX / candidates.len().max(1)).max(1);
@@ -81,7 +84,10 @@ impl Allocator {
         self.cursor = agents.last().filter(|_| agents.len() == count).cloned();
         let mut round = Round { allocator: self, state, candidates, now, result: RoundResult::default() };
         for agent in agents {
-            let availability = state.agents.get(&agent).map(|row| Availability::of(state, ineligible, row));
+            let availability = state
+                .agents
+                .get(&agent)
+                .map(|row| Availability::of(state, ineligible, &round.allocator.held, row));
             round.visit(agent, availability.as_ref());
         }
         round.result

@@ -37,6 +37,7 @@ const EXCUSED: &[(&str, &[&str])] = &[
             "framework",
             "start_scheduled_run",
             "correct_time",
+            "make_room",
         ],
     ),
     (

@@ -1,0 +1,34 @@
+//! Says who was stopped for whom, and which room is held.
+
+use std::collections::BTreeMap;
+
+use super::{PLACED_MAX, pluralize};
+use crate::domain::{AppId, Resources};
+use crate::scheduler::HeldRoom;
+use crate::state::ClusterState;
+
+pub(super) fn notes(state: &ClusterState, app: &AppId, held: &HeldRoom, is_stuck: bool) -> Vec<String> {
+    let mut stopped: BTreeMap<(AppId, &AppId), usize> = BTreeMap::new();
+    for (instance, other) in state.rooms.stopped_for.iter() {
+        if let Some(owner) = instance.app().filter(|owner| owner == app || **other == *app) {
+            *stopped.entry((owner, other)).or_default() += 1;
+        }
+    }
+    let stopped = stopped.into_iter().take(PLACED_MAX).map(|((owner, other), count)| {
+        let (instances, were) =
+            (pluralize(count, "instance", "instances"), if count == 1 { "was" } else { "were" });
+        format!("{instances} of {owner} {were} stopped for {other}, which has a higher priority.")
+    });
+    let (mut own, mut foreign) = (Vec::new(), false);
+    for (agent, holds) in &held.by_agent {
+        let holds = || holds.iter().filter(|hold| hold.resources != Resources::default());
+        if holds().any(|hold| hold.app == *app) && own.len() < PLACED_MAX {
+            own.push(state.agent_name(agent));
+        }
+        foreign |= holds().any(|hold| hold.app != *app);
+    }
+    let own = (!own.is_empty()).then(|| format!("Room is held for it on {}.", own.join(", ")));
+    let foreign = (foreign && is_stuck)
+        .then(|| "Some resources do not count as free, since they are held for other instances.".to_owned());
+    stopped.chain(own).chain(foreign).collect()
+}
