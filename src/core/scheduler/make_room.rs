@@ -15,7 +15,7 @@ use super::requirements::{Requirements, pinned_agent};
 use super::roles::Roles;
 use super::{count_pending, feasibility};
 use crate::domain::{AgentId, AppId, Level, Owner, Resources, SpecVersion, Timestamp};
-use crate::state::{AwaitedRoom, ClusterState, MakeRoom};
+use crate::state::{AwaitedRoom, ClusterState, InstanceRow, MakeRoom};
 
 /// After waiting for this long, an instance gets the room that runs leave on one agent.
 pub const OVERTAKEN_FOR: Duration = Duration::from_secs(60);
@@ -62,7 +62,7 @@ pub fn make_room(
         stop: Vec::new(),
         serving: Vec::new(),
     };
-    let has_pending = |app: &AppId| state.app_instances(app).any(|row| row.is_pending());
+    let has_pending = |app: &AppId| state.app_instances(app).any(InstanceRow::is_pending);
     let unneeded = state.rooms.awaited.iter().filter(|(app, _)| !has_pending(app));
     let mut changes: Vec<MakeRoom> = unneeded.map(|(app, _)| withdrawn(app)).collect();
     let mut pass = None;

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use super::{IneligibleAgents, OVERTAKEN_FOR, explain};
 use crate::domain::{
-    AppId, InstanceId, JobDefinition, JobId, Quota, RestartPolicy, RunCause, Scalar, Strategy, TaskState,
+    AppId, InstanceId, JobDefinition, JobId, Quota, RestartPolicy, Scalar, Strategy, TaskState,
 };
-use crate::planner::plan_start;
 use crate::state::{Command, JobContent, PutJob, ROOM_KEPT_FOR};
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
@@ -59,10 +58,7 @@ fn start_run(cluster: &mut TestCluster, id: &str, like: &AppBuilder, restart: Re
     let content = Some(JobContent { definition: Arc::new(definition), schedules: Vec::new() });
     let expected = cluster.state.jobs.get(&job).map(|row| row.changed_at);
     cluster.record(vec![Command::PutJob(Box::new(PutJob { job: job.clone(), expected, content }))]);
-    let random = u128::from(cluster.state.index);
-    let mut instance = |owner: &AppId| InstanceId::new_id(owner, uuid::Uuid::from_u128(random));
-    let start = plan_start(&cluster.state, job, RunCause::Request, cluster.now(), random, &mut instance);
-    assert_eq!(cluster.record(vec![Command::StartRun(Box::new(start))]).refusals, []);
+    assert_eq!(cluster.start_run(job).refusals, []);
 }
 
 fn notes(cluster: &TestCluster, app: &str) -> Vec<String> {

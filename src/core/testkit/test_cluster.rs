@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::{AppBuilder, an_agent, simulated_agent_updates};
 use crate::domain::{
-    AgentId, AppId, DeploymentId, HealthResult, InstanceId, Level, Resources, SERVICE_PORTS, TaskId,
-    TaskState, TaskStatus, Timestamp,
+    AgentId, AppId, DeploymentId, HealthResult, InstanceId, JobId, Level, Resources, RunCause, SERVICE_PORTS,
+    TaskId, TaskState, TaskStatus, Timestamp,
 };
-use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
+use crate::planner::{NewIds, Reconciler, advance_deployments, plan_start, reconcile};
 use crate::requests::{Request, RequestContext, RequestError, StartedDeployment, plan_request};
 use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, make_room, run_cycle};
 use crate::state::invariants::broken_invariants;
@@ -216,6 +216,13 @@ impl TestCluster {
         let id = self.stage_one(app);
         self.report_state(&id, TaskState::Running);
         id
+    }
+
+    pub fn start_run(&mut self, job: JobId) -> Applied {
+        let random = self.next_number();
+        let mut instance = |owner: &AppId| InstanceId::new_id(owner, uuid::Uuid::from_u128(random));
+        let start = plan_start(&self.state, job, RunCause::Request, self.now, random, &mut instance);
+        self.record(vec![Command::StartRun(Box::new(start))])
     }
 
     pub fn row(&self, id: &InstanceId) -> &InstanceRow {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::agents::Agents;
 use super::apps::App;
-use crate::domain::{AgentId, AppId, group_role};
+use crate::domain::{AgentId, AppId, RunSpec, group_role};
 use crate::scheduler::every_agent_targets;
 use crate::scheduler::hash_map::FixedHashMap;
 use crate::scheduler::held_room::HeldRoom;
@@ -30,7 +30,7 @@ impl Definitions {
         } else {
             self.below_default.remove(id);
         }
-        if spec.is_some_and(|spec| spec.is_on_every_agent()) {
+        if spec.is_some_and(RunSpec::is_on_every_agent) {
             self.uncovered.insert(id.clone(), None);
         } else {
             self.uncovered.remove(id);

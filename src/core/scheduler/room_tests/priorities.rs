@@ -4,7 +4,6 @@ use super::*;
 use crate::domain::{AgentId, Completion};
 use crate::scheduler::{PlacementIndex, make_room};
 use crate::state::Refusal;
-use crate::what_if::{Outcome, Simulation};
 
 fn urgent(instances: u32, cpus: f64) -> AppBuilder {
     app("/urgent", instances, cpus).priority(10)
@@ -170,7 +169,7 @@ fn refuses_a_decision_whose_assumptions_no_longer_hold() {
         &|cluster| drop(cluster.report_state(&decision.serving[0], TaskState::Failed)),
         &|cluster| cluster.put(&web.clone().priority(10)),
         &|cluster| {
-            drop(cluster.record(vec![Command::DrainAgent { agent: AgentId::new("a1"), deadline: None }]))
+            cluster.record(vec![Command::DrainAgent { agent: AgentId::new("a1"), deadline: None }]);
         },
         &|cluster| drop(cluster.remove(&urgent(1, 1.0))),
     ];
@@ -181,15 +180,4 @@ fn refuses_a_decision_whose_assumptions_no_longer_hold() {
         assert!(matches!(applied.refusal(), Some(Refusal::RoomStale(_))));
         assert_eq!(stopped(&cluster), [""; 0]);
     }
-}
-
-#[test]
-fn simulates_who_would_be_stopped() {
-    let mut cluster = cluster_of(&[2.0]);
-    run(&mut cluster, &[app("/batch", 2, 1.0)]);
-    let mut simulation = Simulation::start(&cluster.state, IneligibleAgents::new(), cluster.now());
-    simulation.record(vec![urgent(1, 1.0).put(&cluster.state, crate::domain::DeploymentId::new("d"))]);
-    assert!(simulation.run(&mut || true));
-    let outcome = Outcome::of(&cluster.state, &IneligibleAgents::new(), &simulation, true);
-    assert_eq!(outcome.stopped_for, [((an_app("/batch").id(), urgent(1, 1.0).id()), 1)].into());
 }

@@ -256,3 +256,18 @@ fn simulates_with_cluster_placement_strategy() {
     };
     assert_eq!((agents_used(Strategy::Spread), agents_used(Strategy::Binpack)), (2, 1));
 }
+
+#[test]
+fn simulates_who_would_be_stopped() {
+    let (batch, urgent) =
+        (an_app("/batch").instances(2).cpus(1.0), an_app("/urgent").instances(1).cpus(1.0).priority(10));
+    let mut cluster = TestCluster::default();
+    cluster.record(vec![an_agent("a1").cpus(2.0).with_proxy().register()]);
+    cluster.put(&batch);
+    cluster.settle();
+    let mut simulation = Simulation::start(&cluster.state, IneligibleAgents::new(), cluster.now());
+    simulation.record(vec![urgent.put(&cluster.state, DeploymentId::new("d"))]);
+    assert!(simulation.run(&mut || true));
+    let outcome = Outcome::of(&cluster.state, &IneligibleAgents::new(), &simulation, true);
+    assert_eq!(outcome.stopped_for, [((batch.id(), urgent.id()), 1)].into());
+}

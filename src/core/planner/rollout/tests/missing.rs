@@ -138,7 +138,7 @@ fn drains_an_app_that_lacks_instances() {
         let agent = AgentId::new("a1");
         cluster.record(vec![Command::DrainAgent { agent: agent.clone(), deadline: None }]);
         cluster.settle_with(|state| {
-            assert!(state.app_instances(&id()).filter(|row| row.is_ready()).count() >= 2)
+            assert!(state.app_instances(&id()).filter(|row| row.is_ready()).count() >= 2);
         });
         cluster.run_for(3 * SECOND);
         assert_eq!(serving(&cluster).len(), 2);
