@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Event
@@ -22,6 +23,7 @@ PLATFORMD, INGRESS, IMAGE = sys.argv[1:4]
 PROGRAM = shlex.join([sys.executable, str(pathlib.Path(__file__).with_name("release_app.py").resolve())])
 FAULTS = ["500", "hang", "crash", "close", "cut", "grpc-status", "grpc-trailers", "grpc-hang"]
 DEADLINE_SECONDS = 120
+FAILED = "failed: "
 Json = dict[str, Any]
 
 
@@ -52,15 +54,22 @@ def an_app(name: str, cmd: str, mode: str = "http") -> Json:
     }
 
 
-def get(host: str, seconds: float) -> str | None:
-    """`None` if the request fails."""
+def request(host: str, seconds: float) -> str:
+    """The body of the response, or the cause of a failure after `FAILED`."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(INGRESS), timeout=seconds)) as connection:
         try:
             connection.request("GET", "/", headers={"Host": host})
             response = connection.getresponse()
-            return response.read().decode().strip() if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
-            return None
+            body = response.read().decode().strip()
+            return body if response.status == 200 else f"{FAILED}{response.status} {body}"
+        except (OSError, http.client.HTTPException) as error:
+            return f"{FAILED}{error!r}"
+
+
+def get(host: str, seconds: float) -> str | None:
+    """`None` if the request fails."""
+    answer = request(host, seconds)
+    return None if answer.startswith(FAILED) else answer
 
 
 def channel_to(host: str) -> grpc.Channel:
@@ -84,12 +93,12 @@ def wait_for_answer(ask: Callable[[], str | None]) -> None:
 
 
 @contextlib.contextmanager
-def load(ask: Callable[[], str | None]) -> Iterator[list[Future[str | None]]]:
-    """Ten requests per second, however long they take."""
+def load(ask: Callable[[], str | None], clients: int = 64) -> Iterator[list[Future[str | None]]]:
+    """Ten requests per second, however long they take. Each waits for one of the `clients`."""
     wait_for_answer(ask)
     answers: list[Future[str | None]] = []
     is_done = Event()
-    with ThreadPoolExecutor(64) as pool:
+    with ThreadPoolExecutor(clients + 1) as pool:
 
         def repeat() -> None:
             while not is_done.wait(0.1):
@@ -157,7 +166,8 @@ def a_shop(version: str, web_tag: str) -> Json:
         app = an_app(f"shop-{name}", "test -e /settings && exec busybox httpd -f -p 127.0.0.1:$PORT0 -h /")
         app["healthChecks"][0]["path"] = "/"
         docker = {"type": "DOCKER", "docker": {"image": f"{IMAGE}:{tag}"}}
-        return app | {"id": name, "container": docker, "networks": [{"mode": "host"}], "dependencies": ["db"]}
+        # Other tests keep containers busy, which have the weight of one CPU.
+        return app | {"id": name, "cpus": 1, "container": docker, "networks": [{"mode": "host"}], "dependencies": ["db"]}
 
     programs = max(glob.glob("/usr/lib/postgresql/*/bin"))
     start = f"[ -e data/db ] || {programs}/initdb -N data/db; exec {programs}/postgres -D data/db -k '' -h 127.0.0.1 -p $PORT0"
@@ -177,13 +187,16 @@ def is_deploying() -> bool:
 
 def check_group() -> None:
     deploy(a_shop("1", "1"))
-    with load(lambda: get("shop-web.test", DEADLINE_SECONDS)) as answers:
+    wait_for_answer(lambda: get("shop-web.test", DEADLINE_SECONDS))
+    # BusyBox queues only 9 connections. With more, a server that falls behind would lose requests without any release.
+    with load(lambda: request("shop-web.test", DEADLINE_SECONDS), clients=4) as answers:
         output = deploy(a_shop("2", "bad"), code=6)
         wait_for_answer(lambda: None if is_deploying() else "the rollback has ended")
     message = output.partition("error: ")[2].strip()
     assert message.startswith("/release/shop/web and /release/shop/worker were rolled back, because /release/shop/web "), output
     assert "/release/shop/db keeps its new version" in message, output
-    assert {answer.result() for answer in answers} == {"1"}, [answer.result() for answer in answers]
+    counts = Counter(answer.result() for answer in answers)
+    assert set(counts) == {"1"}, counts
     assert get("shop-worker.test", DEADLINE_SECONDS) == "1"
     print(f"ok: none of {len(answers)} requests failed: {message}")
 
