@@ -316,6 +316,8 @@ impl AgentCore {
             cluster: self.fences.latest().map(|fence| fence.cluster.clone()),
             seen: self.fences.latest().cloned(),
             agent: self.info.clone(),
+            // The event loop reads it.
+            machine: String::new(),
             identity_token: self.identity_token.clone(),
             was_refused: self.was_refused,
             held_ports: self.held_ports.clone(),

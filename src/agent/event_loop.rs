@@ -28,7 +28,7 @@ use platformd_core::domain::image_volume::{ImageVolume, ImageVolumeUsage};
 use platformd_core::domain::{
     AgentConditions, MachineReport, PortRanges, Setting, TaskId, TaskState, Timestamp,
 };
-use platformd_core::protocol::{FromAgent, FromMaster, RoutesApplied};
+use platformd_core::protocol::{FromAgent, FromMaster, Register, RoutesApplied};
 
 /// Capacity of the queue of operation results. Operations block while it is full.
 pub(super) const INPUTS_MAX: usize = 1024;
@@ -382,6 +382,9 @@ impl EventLoop {
             Effect::DeleteRecord(task) => {
                 self.view.remove_task(&task);
                 self.executors.forget(&task);
+            }
+            Effect::Send(FromAgent::Register(register)) => {
+                self.send(FromAgent::Register(Register { machine: env::net::machine_name(), ..register }));
             }
             Effect::Send(message) => self.send(message),
             Effect::Disconnect(reason) => {

@@ -192,11 +192,11 @@ impl From<ServiceError> for ApiError {
                 Self::with_body(StatusCode::CONFLICT, locked_json(&by)).with_code(ErrorCode::Locked)
             }
             ServiceError::CannotPromote(..) => Self::new(StatusCode::CONFLICT, error.to_string()),
-            ServiceError::TooManyDeployments(max) => Self::new(
+            ServiceError::TooManyDeployments(max, group) => Self::new(
                 StatusCode::FORBIDDEN,
                 format!(
                     "Max number ({max}) of running deployments is achieved. Wait for existing deployments \
-                     to complete or cancel one with DELETE /v2/deployments/<DEPLOYMENT_ID>?force=true."
+                     in the group {group} to complete or cancel one with DELETE /v2/deployments/<DEPLOYMENT_ID>?force=true."
                 ),
             )
             .with_code(ErrorCode::TooManyDeployments),

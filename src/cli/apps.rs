@@ -116,12 +116,15 @@ pub(super) async fn with_summaries(
     let list: AppSummaries = get_optional(master, &format!("/v1/apps{query}")).await?.unwrap_or_default();
     let mut by_id: BTreeMap<String, AppSummary> =
         list.apps.into_iter().map(|it| (it.id.clone(), it)).collect();
-    let add_summary = |app: App| AppWithSummary {
+    let add_summary = |mut app: App| {
         // The app may have been deleted meanwhile.
-        summary: by_id
+        let summary = by_id
             .remove(&app.id)
-            .unwrap_or_else(|| AppSummary { id: app.id.clone(), ..AppSummary::default() }),
-        app,
+            .unwrap_or_else(|| AppSummary { id: app.id.clone(), ..AppSummary::default() });
+        for task in &mut app.tasks {
+            task.machine = summary.machines.get(&task.slave_id).cloned().unwrap_or_default();
+        }
+        AppWithSummary { app, summary }
     };
     Ok(apps.into_iter().map(add_summary).collect())
 }

@@ -119,6 +119,9 @@ pub struct MachineFlags {
     /// What the agent permits: exec,privileged,host-volumes=/srv,parameters [default: none]
     #[arg(long, value_name = "LIST", value_parser = allow, conflicts_with = "no_agent")]
     pub allow: Option<String>,
+    /// Attributes of the agent for placement constraints, such as 'rack:r1;zone:a'
+    #[arg(long, value_name = "ATTRIBUTES", value_parser = attributes, conflicts_with = "no_agent")]
+    pub attributes: Option<String>,
     /// Run only a master, so that this machine gets no tasks
     #[arg(long)]
     pub no_agent: bool,
@@ -151,6 +154,12 @@ impl MachineFlags {
 fn allow(list: &str) -> Result<String, String> {
     crate::settings::parse_allow(Some(list.to_owned()))
         .map(|_| list.to_owned())
+        .map_err(|error| error.problem)
+}
+
+fn attributes(text: &str) -> Result<String, String> {
+    crate::settings::parse_attributes(Some(text.to_owned()))
+        .map(|_| text.to_owned())
         .map_err(|error| error.problem)
 }
 

@@ -162,7 +162,7 @@ fn port_ranges(raw: &str) -> Result<PortRanges, String> {
 }
 
 /// Parses `rack:r1;zone:a;jdk:[6-7]`.
-pub(super) fn attributes(given: Option<String>) -> Result<Attributes, BadSetting> {
+pub fn attributes(given: Option<String>) -> Result<Attributes, BadSetting> {
     let mut attributes = Attributes::new();
     let Some(raw) = given else { return Ok(attributes) };
     let invalid = |problem: String| BadSetting::new("--attributes", quoted(&raw), problem);

@@ -26,6 +26,7 @@ pub use dev::{AGENTS_MAX, DATACENTERS_MAX, DevSettings};
 pub use dns::DnsSettings;
 pub use file::{Roles, SettingsFile, find_key};
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
+pub use machine::attributes as parse_attributes;
 pub use machine::{ResourceSettings, shadowed_attributes};
 pub use master::MasterSettings;
 pub use proxy::ProxyFlags;

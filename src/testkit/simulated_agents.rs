@@ -330,6 +330,7 @@ impl Agent {
             cluster: local_state.fence.as_ref().map(|fence| fence.cluster.clone()),
             seen: local_state.fence.clone(),
             agent: self.info.clone(),
+            machine: String::new(),
             identity_token: IdentityToken::default(),
             was_refused: false,
             held_ports: PortRanges::default(),

@@ -312,6 +312,11 @@ impl<'v, 'p> Fields<'v, 'p> {
         integer_at(value, &self.path_of(name), (min, max), self.problems)
     }
 
+    pub(super) fn signed_integer(&mut self, name: &'static str) -> Option<i32> {
+        let value = self.value(name)?;
+        whole_number_at(value, &self.path_of(name), self.problems)
+    }
+
     pub(super) fn number(&mut self, name: &'static str, min: f64, max: f64) -> Option<f64> {
         let Some(number) = self.value(name)?.as_f64() else {
             self.json_error(name, "error.expected.jsnumber");
@@ -476,6 +481,19 @@ pub(super) fn integer_at(
     (min, max): (u32, u32),
     problems: &Problems,
 ) -> Option<u32> {
+    let number = whole_number_at(value, path, problems)?;
+    let Some(number) = u32::try_from(number).ok().filter(|number| *number >= min) else {
+        problems.json_error(path, "error.min");
+        return None;
+    };
+    if number > max {
+        problems.json_error(path, "error.max");
+        return None;
+    }
+    Some(number)
+}
+
+fn whole_number_at(value: &Value, path: &str, problems: &Problems) -> Option<i32> {
     let Some(number) = value.as_f64() else {
         problems.json_error(path, "error.expected.jsnumber");
         return None;
@@ -486,15 +504,7 @@ pub(super) fn integer_at(
         problems.json_error(path, "error.expected.int");
         return None;
     }
-    if number < f64::from(min) {
-        problems.json_error(path, "error.min");
-        return None;
-    }
-    if number > f64::from(max) {
-        problems.json_error(path, "error.max");
-        return None;
-    }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "range checked above")]
-    let integer = number as u32;
+    #[expect(clippy::cast_possible_truncation, reason = "range checked above")]
+    let integer = number as i32;
     Some(integer)
 }

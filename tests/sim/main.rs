@@ -17,6 +17,7 @@ mod data;
 mod delays;
 mod faults;
 mod frameworks;
+mod full;
 mod host_proxy;
 mod linearizability;
 mod locks;

@@ -28,6 +28,7 @@ use crate::data::{self, Disk};
 use crate::delays::Delays;
 use crate::faults::{Faults, Step};
 use crate::frameworks;
+use crate::full;
 use crate::host_proxy::SimulatedProxy;
 use crate::linearizability::History;
 use crate::locks::{self, Lock};
@@ -112,7 +113,8 @@ pub fn names(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Each runs a new cluster.
-const SCENARIOS: [&str; 8] = ["apps", "nights", "frameworks", "recovery", "data", "loss", "releases", "log"];
+const SCENARIOS: [&str; 9] =
+    ["apps", "full", "nights", "frameworks", "recovery", "data", "loss", "releases", "log"];
 
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
@@ -125,6 +127,7 @@ pub fn run(seed: u64, only: Option<&str>) -> Result<String, String> {
         }
         let summary = with_oracle(|oracle| match scenario {
             "apps" => run_with(seed, oracle),
+            "full" => full::run(seed, oracle).map(|()| oracle.summary()),
             "nights" => nights::run(seed, oracle).map(|()| oracle.summary()),
             "frameworks" => {
                 frameworks::run(seed, oracle).map(|tasks| format!("{tasks} tasks, {}", oracle.summary()))
@@ -493,7 +496,7 @@ pub fn check_running(oracle: &Oracle, machines: &[Arc<Machine>]) {
 }
 
 /// N9: an agent stops a task only after it has left the tables of all proxies.
-fn check_stops(oracle: &Oracle, machines: &[Arc<Machine>]) {
+pub fn check_stops(oracle: &Oracle, machines: &[Arc<Machine>]) {
     for task in machines.iter().flat_map(|machine| machine.tasks.take_stopped()) {
         let forwards = |machine: &&Arc<Machine>| machine.proxy.tasks().contains(&task);
         let hosts = machines.iter().filter(forwards).map(|machine| machine.name.as_str());

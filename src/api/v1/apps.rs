@@ -1,6 +1,6 @@
 //! `GET /v1/apps`: how each app and pod is doing. `POST /v1/restart`: restarts several of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::State;
@@ -19,13 +19,23 @@ use crate::wire::deployment::result_json;
 use platformd_base::env::blocking;
 use platformd_core::api_types::apps::{AppSummaries, AppSummary};
 use platformd_core::api_types::progress::CHANGES_MAX;
-use platformd_core::domain::AppId;
+use platformd_core::domain::{AppId, name_for_address};
+use platformd_core::state::{ClusterState, InstanceRow};
 use platformd_master::service::{Edit, app_health};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RestartRequest {
     apps: Vec<String>,
+}
+
+fn machine_names(state: &ClusterState, app: &AppId) -> BTreeMap<String, String> {
+    let name = |row: &InstanceRow| {
+        let agent = state.agents.get(&row.task.as_ref()?.agent)?;
+        let name = name_for_address(agent.machine_name(), &agent.info.hostname)?;
+        Some((agent.info.id.to_string(), name.to_owned()))
+    };
+    state.app_instances(app).filter_map(name).collect()
 }
 
 pub(super) async fn list(
@@ -52,6 +62,7 @@ pub(super) async fn list(
                 .filter(|_| app.is_some())
                 .map(ToString::to_string)
                 .collect(),
+            machines: if app.is_some() { machine_names(&view, health.app) } else { BTreeMap::new() },
             private_ports: view
                 .current(health.app)
                 .map(|it| view.private_service_ports(&it.spec))

@@ -75,6 +75,10 @@ fn decode(request: &QuotaRequest) -> Result<Quota, Violation> {
         quota.weight = weight
             .ok_or_else(|| Violation::new("/weight", "must be between 0.001 and 1000; omit it for 1"))?;
     }
+    quota.max_priority = request.max_priority.unwrap_or_default();
+    if quota.max_priority < 0 {
+        return Err(Violation::new("/maxPriority", "must not be negative; omit it for 0"));
+    }
     Ok(quota)
 }
 
@@ -84,6 +88,7 @@ fn encode(state: &ClusterState, role: &str, quota: &Quota) -> RoleQuota {
         role: role.to_owned(),
         limits: ResourceKind::ALL.into_iter().filter_map(limit).collect(),
         weight: quota.weight.to_f64(),
+        max_priority: quota.max_priority,
         used: Amounts::from(&state.role_usage(role)),
         share: Scalar::from_thousandths(state.role_share(role) / 1_000).to_f64(),
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::app::canonical;
-use platformd_core::domain::{AppId, AppVersion, EnvKey, KeyChangeAction, TaskState};
+use platformd_core::domain::{AppId, AppVersion, EnvKey, KeyChangeAction, TaskState, name_for_address};
 use platformd_core::state::event::{
     AgentChange, AgentEvent, AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, InstanceChange,
     InstanceEvent, JobChange, JobEvent,
@@ -119,10 +119,10 @@ pub fn event_json(past: &PastEvent, state: &ClusterState) -> Option<Value> {
             };
             ("brake_released", message.to_owned(), Map::new())
         }
-        Event::Agent(event) => agent(event),
+        Event::Agent(event) => agent(event, state),
         Event::App(event) => app(event, state),
         Event::Deployment(event) => deployment(event),
-        Event::Instance(event) => instance(event),
+        Event::Instance(event) => instance(event, state),
         Event::Job(event) => job(event),
         Event::TimeCorrected { from, to } => (
             "time_corrected",
@@ -166,7 +166,7 @@ fn with_cause(what: &str, cause: &str) -> String {
     if cause.is_empty() { what.to_owned() } else { format!("{what}: {cause}") }
 }
 
-fn agent(event: &AgentEvent) -> EventParts {
+fn agent(event: &AgentEvent, state: &ClusterState) -> EventParts {
     let by = by(event.user.as_ref());
     let (name, message) = match &event.change {
         AgentChange::Joined => ("agent_joined", "joined the cluster".to_owned()),
@@ -190,6 +190,9 @@ fn agent(event: &AgentEvent) -> EventParts {
     let mut map = Map::new();
     map.insert("agentId".to_owned(), json!(event.agent.as_str()));
     map.insert("host".to_owned(), json!(event.host));
+    let machine =
+        state.agents.get(&event.agent).and_then(|row| name_for_address(row.machine_name(), &event.host));
+    map.extend(machine.map(|name| ("machine".to_owned(), json!(name))));
     (name, message, map)
 }
 
@@ -344,8 +347,9 @@ fn deployment(event: &DeploymentEvent) -> EventParts {
     (name, message, map)
 }
 
-fn instance(event: &InstanceEvent) -> EventParts {
-    let host = event.task.as_ref().map_or("an agent", |task| task.host.as_str());
+fn instance(event: &InstanceEvent, state: &ClusterState) -> EventParts {
+    let label = event.task.as_ref().map(|task| state.label_or(&task.agent, &task.host));
+    let host = label.as_deref().unwrap_or("an agent");
     let by = by(event.user.as_ref());
     let (name, message) = match &event.change {
         InstanceChange::Created => ("instance_created", "instance created".to_owned()),
@@ -361,6 +365,10 @@ fn instance(event: &InstanceEvent) -> EventParts {
         InstanceChange::Stopping { reason } => (
             "instance_stopping",
             with_cause(&format!("instance on {host} is stopping"), &format!("{reason}{by}")),
+        ),
+        InstanceChange::StoppedFor { app } => (
+            "instance_preempted",
+            format!("instance on {host} is stopped for {app}, which has a higher priority"),
         ),
         InstanceChange::StoppingUnhealthy { reason } => (
             "instance_replaced",

@@ -201,6 +201,7 @@ fn instance(event: &InstanceEvent, at: Timestamp, state: &ClusterState) -> Vec<M
             vec![MarathonEvent::new("failed_health_check_event", at, &fields)]
         }
         InstanceChange::Drained
+        | InstanceChange::StoppedFor { .. }
         | InstanceChange::Relocating { .. }
         | InstanceChange::RelocationCancelled
         | InstanceChange::Restored

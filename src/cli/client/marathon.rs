@@ -193,6 +193,9 @@ pub(crate) struct Task {
     pub(crate) app_id: String,
     pub(crate) slave_id: String,
     pub(crate) host: String,
+    /// From the app's summary.
+    #[serde(skip)]
+    pub(crate) machine: String,
     pub(crate) ports: Vec<u16>,
     pub(crate) version: String,
     pub(crate) started_at: String,

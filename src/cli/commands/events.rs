@@ -39,6 +39,7 @@ pub(crate) struct Event {
     app_id: String,
     job_id: String,
     host: String,
+    machine: String,
     member: String,
     task_id: String,
     deployment_id: String,
@@ -138,8 +139,9 @@ fn format(event: &Json, output: OutputFormat) -> String {
         return format!("{event}\n");
     }
     let event: Event = event.decode_or_default();
-    let subject =
-        [event.app_id, event.job_id, event.host, event.member].into_iter().find(|it| !it.is_empty());
+    let subject = [event.app_id, event.job_id, event.machine, event.host, event.member]
+        .into_iter()
+        .find(|it| !it.is_empty());
     let count = event.apps.len();
     let subject = match subject {
         Some(subject) => subject,

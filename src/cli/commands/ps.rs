@@ -56,6 +56,7 @@ pub(crate) const TASK_COLUMNS: &[Column<Task>] = &[
     column("HEALTH", Width::Status, |task, _| {
         task.is_healthy().map_or("", |is_healthy| if is_healthy { "healthy" } else { "unhealthy" }).to_owned()
     }),
+    column("MACHINE", Width::UnlessEmpty, |task, _| task.machine.clone()),
     column("ADDRESS", Width::Shrinks, |task, _| {
         if task.ports.is_empty() {
             task.host.clone()

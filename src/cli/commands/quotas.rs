@@ -21,6 +21,9 @@ const COLUMNS: &[Column<RoleQuota>] = &[
     column("DISK", Width::Full, |it, _| cell(it, "disk", it.used.disk, mebibytes)),
     column("GPUS", Width::Full, |it, _| cell(it, "gpus", it.used.gpus, |gpus| gpus.to_string())),
     column("WEIGHT", Width::Full, |it, _| it.weight.to_string()),
+    column("MAX PRIORITY", Width::UnlessEmpty, |it, _| {
+        if it.max_priority == 0 { String::new() } else { it.max_priority.to_string() }
+    }),
     column("SHARE", Width::Full, |it, _| format!("{:.0}%", it.share * 100.0)),
 ];
 
@@ -30,7 +33,7 @@ pub struct Limit(Option<f64>);
 
 #[derive(Clone, Debug, PartialEq, clap::Subcommand)]
 pub enum QuotaCommand {
-    /// Set limits or the weight of a role; what is not given stays as it is
+    /// Set limits, the weight or the highest priority of a role; what is not given stays as it is
     #[command(after_help = "Examples:\n  \
                             platformd quota set shop --cpus 20 --mem 64G\n  \
                             platformd quota set shop --cpus none --weight 2")]
@@ -55,6 +58,9 @@ pub enum QuotaCommand {
         /// When roles wait for resources, one with twice the weight gets twice as much [default: 1]
         #[arg(long, group = "changes", value_name = "NUMBER", value_parser = parse_weight)]
         weight: Option<f64>,
+        /// The highest priority that a deployer may give the role's apps and jobs [default: 0]
+        #[arg(long, group = "changes", value_name = "NUMBER", value_parser = clap::value_parser!(i32).range(0..))]
+        max_priority: Option<i32>,
     },
     /// List quotas with what their roles use
     #[command(alias = "ls")]
@@ -89,9 +95,9 @@ fn parse_weight(text: &str) -> Result<f64, &'static str> {
 
 pub async fn run(command: QuotaCommand) -> Result<(), ExitError> {
     match command {
-        QuotaCommand::Set { master, role, cpus, mem, disk, gpus, weight } => {
+        QuotaCommand::Set { master, role, cpus, mem, disk, gpus, weight, max_priority } => {
             let changes = [("cpus", cpus), ("mem", mem), ("disk", disk), ("gpus", gpus)];
-            set(&master.connect()?, &role, changes, weight).await
+            set(&master.connect()?, &role, changes, weight, max_priority).await
         }
         QuotaCommand::List { master, output } => list(&master.connect()?, output).await,
         QuotaCommand::Delete { master, role } => {
@@ -120,10 +126,12 @@ async fn set(
     role: &str,
     changes: [(&str, Option<Limit>); 4],
     weight: Option<f64>,
+    max_priority: Option<i32>,
 ) -> Result<(), ExitError> {
     let QuotaList { quotas, .. } = read(master).await?.decode(master)?;
     let known = quotas.into_iter().find(|quota| quota.role == role_name(role));
     let weight = weight.or(known.as_ref().map(|known| known.weight));
+    let max_priority = max_priority.or(known.as_ref().map(|known| known.max_priority)).filter(|it| *it != 0);
     let mut limits = known.map(|known| known.limits).unwrap_or_default();
     for (name, change) in changes {
         match change {
@@ -132,7 +140,7 @@ async fn set(
             None => None,
         };
     }
-    let request = Json::of(&QuotaRequest { limits, weight });
+    let request = Json::of(&QuotaRequest { limits, weight, max_priority });
     let quota: RoleQuota = send_request(master, Method::PUT, &path(role), Some(request)).await?;
     print(&format_table([&quota], COLUMNS, now(), OutputFormat::Table, &Screen::stdout()))?;
     let used = [

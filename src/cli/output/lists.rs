@@ -5,7 +5,7 @@ use super::table::{Column, Width, age, column, format_table, join, or_dash, roun
 use super::versions::differences;
 use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::members::Member;
-use platformd_core::domain::{Address, Timestamp};
+use platformd_core::domain::{Address, Timestamp, name_for_address};
 
 // Without doc comments on the variants clap prints a shorter help.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -117,8 +117,7 @@ pub(crate) fn mebibytes(amount: f64) -> String {
 
 /// The name of a machine that others know by an IP address.
 fn machine(name: Option<&str>, host: &str) -> String {
-    let is_address = host.parse().is_ok_and(|address: std::net::IpAddr| !address.is_loopback());
-    name.filter(|_| is_address).unwrap_or_default().to_owned()
+    name_for_address(name, host).unwrap_or_default().to_owned()
 }
 
 /// `draining`, `drained`, or the time until the remaining tasks are stopped.

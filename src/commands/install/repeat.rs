@@ -9,7 +9,7 @@ use crate::cli::{ExitError, exit_code};
 use crate::domain::Address;
 use crate::settings::{BEYOND_DEFAULT_ROUTE, find_key, parse_allow, replace_host};
 
-/// Writes `--address` and `--allow` to the settings. Returns the services that need a restart.
+/// Writes `--address`, `--allow` and `--attributes` to the settings. Returns the services that need a restart.
 ///
 /// # Errors
 /// If another flag contradicts the settings. Nothing is changed then.
@@ -21,14 +21,20 @@ pub(super) fn apply_flags(
     check_fixed_flags(layout, settings, flags)?;
     let (mut text, mut restarted) = (settings.text.clone(), Vec::new());
     let agent = &settings.file.agent;
-    if let Some(list) =
-        flags.allow.as_ref().filter(|_| parse_allow(flags.allow.clone()) != parse_allow(agent.allow.clone()))
-    {
+    let allow =
+        flags.allow.as_ref().filter(|_| parse_allow(flags.allow.clone()) != parse_allow(agent.allow.clone()));
+    let attributes = flags.attributes.as_ref().filter(|_| flags.attributes != agent.attributes);
+    for (key, value) in [("allow", allow), ("attributes", attributes)] {
+        let Some(value) = value else { continue };
         if !settings.has_agent {
-            return Err(conflict(layout, "--allow", "this machine runs no agent; uncomment [agent]"));
+            return Err(conflict(
+                layout,
+                &format!("--{key}"),
+                "this machine runs no agent; uncomment [agent]",
+            ));
         }
-        text = with_key(&text, "agent", "allow", Some(list));
-        restarted.push(Service::Agent);
+        text = with_key(&text, "agent", key, Some(value));
+        restarted = vec![Service::Agent];
     }
     if let Some(moved) = with_address(layout, settings, flags, &text)? {
         text = moved;

@@ -13,6 +13,10 @@ use crate::domain::Address;
 use crate::env::process::process_on_port;
 use crate::settings::source_address;
 
+fn setting_or_example(key: &str, value: Option<&str>, example: &str) -> String {
+    value.map_or_else(|| format!("# {key} = {}", quote(example)), |value| format!("{key} = {}", quote(value)))
+}
+
 pub(super) struct Machine<'a> {
     flags: &'a MachineFlags,
     /// Where others reach this machine. Its port has no meaning.
@@ -107,7 +111,7 @@ cluster-secret-file = {}
 masters = {}
 hostname = {}
 {}http = {}
-{}{}{}# attributes = \"rack:r1;zone:a\"
+{}{}{}{}
 {}
 ",
             quote_path(&layout.agent_dir),
@@ -119,10 +123,8 @@ hostname = {}
             if self.has_ipv6_visitors() { "proxy = \"::\"\n" } else { "" },
             self.ingress_setting("ingress-http", 80),
             self.ingress_setting("ingress-https", 443),
-            self.flags
-                .allow
-                .as_ref()
-                .map_or("# allow = \"exec\"".to_owned(), |list| format!("allow = {}", quote(list))),
+            setting_or_example("attributes", self.flags.attributes.as_deref(), "rack:r1;zone:a"),
+            setting_or_example("allow", self.flags.allow.as_deref(), "exec"),
         );
         if self.flags.no_agent {
             let advice =

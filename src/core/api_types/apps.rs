@@ -30,6 +30,9 @@ pub struct AppSummary {
     /// Their tasks, if the request names the app.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_listening_tasks: Vec<String>,
+    /// If the request names the app: the names of the machines of its tasks by agent, where `host` is an address.
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub machines: std::collections::BTreeMap<String, String>,
     /// Service ports that accept only the cluster's own hosts and containers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub private_ports: Vec<u16>,

@@ -17,6 +17,8 @@ pub struct RoleQuota {
     pub role: String,
     pub limits: Limits,
     pub weight: f64,
+    /// The highest priority that a deployer may give.
+    pub max_priority: i32,
     /// Includes nested roles.
     pub used: Amounts,
     /// The largest used part of the cluster's CPUs, memory and disk space, divided by `weight`.
@@ -25,12 +27,14 @@ pub struct RoleQuota {
 
 /// Replaces a quota.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct QuotaRequest {
     /// By `cpus`, `mem`, `disk` or `gpus`.
     pub limits: Limits,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_priority: Option<i32>,
 }
 
 /// By resource. One that is missing has no limit.

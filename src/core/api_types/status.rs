@@ -59,6 +59,9 @@ pub struct Problem {
     pub since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent_id: Option<String>,
+    /// The name of the machine, if the subject is an agent's address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// See [`ProblemCode::is_transient`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_transient: bool,
@@ -77,7 +80,11 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.subject.iter().try_for_each(|subject| write!(f, "{subject}: "))?;
+        match (&self.subject, &self.machine) {
+            (Some(Subject::Agent(host)), Some(name)) => write!(f, "agent {name} ({host}): ")?,
+            (Some(subject), _) => write!(f, "{subject}: ")?,
+            (None, _) => {}
+        }
         f.write_str(&self.message)
     }
 }

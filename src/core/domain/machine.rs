@@ -36,6 +36,11 @@ pub struct MachineReport {
     pub is_low_on_memory: bool,
 }
 
+/// The name of a machine, if `host` says less: others reach it by an address, and it is not this machine.
+pub fn name_for_address<'a>(name: Option<&'a str>, host: &str) -> Option<&'a str> {
+    name.filter(|_| host.parse().is_ok_and(|address: std::net::IpAddr| !address.is_loopback()))
+}
+
 impl MachineReport {
     pub fn set_problem(&mut self, setting: Setting, problem: Option<&str>) {
         match problem {

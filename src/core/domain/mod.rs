@@ -119,7 +119,7 @@ pub use launch::{
 pub use level::Level;
 pub use like::Like;
 pub use log_sink::{LogSinkKind, LogSinkUrl};
-pub use machine::{MachineReport, MasterReport};
+pub use machine::{MachineReport, MasterReport, name_for_address};
 pub use offer::Offer;
 pub use owner::Owner;
 pub use password_file::{PasswordFileError, parse_password_file};

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::role::{ROLE_BYTES_MAX, role_error};
+use super::run_spec::lifecycle::is_default_priority;
 use super::{ANY_ROLE, Owner, ResourceKind, Scalar};
 
 /// A resource without a value has no limit. Memory and disk are in MiB.
@@ -15,11 +16,21 @@ pub struct Quota {
     pub gpus: Option<Scalar>,
     /// Divides the role's share of the cluster. Above 0.
     pub weight: Scalar,
+    /// The highest priority that a deployer may give. Needs [`Level::V0_5`](super::Level::V0_5).
+    #[serde(skip_serializing_if = "is_default_priority")]
+    pub max_priority: i32,
 }
 
 impl Default for Quota {
     fn default() -> Self {
-        Self { cpus: None, mem: None, disk: None, gpus: None, weight: Scalar::from_thousandths(1_000) }
+        Self {
+            cpus: None,
+            mem: None,
+            disk: None,
+            gpus: None,
+            weight: Scalar::from_thousandths(1_000),
+            max_priority: 0,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::domain::{AgentId, Timestamp};
+use crate::domain::{AgentId, AgentInfo, Timestamp};
 use crate::state::{AgentAvailability, Brake, BrakeCause, ClusterState, Command, ReleaseReason};
 
 /// Agents that become unreachable within this time count as lost together.
@@ -11,6 +11,9 @@ const LOSS_WINDOW: Duration = Duration::from_secs(60);
 
 /// The brake goes on when more than this share of the agents, and more than one, are lost together.
 const LOST_PERCENT_MAX: usize = 30;
+
+/// Attributes whose agents may fail together. Marathon's manual calls a rack `rack_id`.
+const FAILURE_DOMAINS: [&str; 3] = ["rack", "rack_id", "zone"];
 
 /// Agents without contact that the state still lists as registered.
 #[derive(Clone, Debug, Default)]
@@ -72,11 +75,52 @@ fn engage(
 
 /// Drained agents, and those that were lost earlier, count neither as lost nor towards the total.
 fn are_too_many(state: &ClusterState, lost: &BTreeSet<AgentId>, missing: &MissingAgents) -> bool {
-    let (mut affected, mut total) = (0_usize, 0_usize);
+    let (mut affected, mut others) = (Vec::new(), Vec::new());
     for (id, row) in state.agents.iter().filter(|(id, _)| !state.is_drained(id)) {
-        let is_affected = lost.contains(id) || missing.without_contact.contains(id);
-        affected += usize::from(is_affected);
-        total += usize::from(is_affected || row.availability == AgentAvailability::Registered);
+        if lost.contains(id) || missing.without_contact.contains(id) {
+            affected.push(&*row.info);
+        } else if row.availability == AgentAvailability::Registered {
+            others.push(&*row.info);
+        }
     }
-    affected > 1 && affected * 100 > total * LOST_PERCENT_MAX
+    let total = affected.len() + others.len();
+    let is_planned_for = affected.len() < others.len() && is_failure_domain(&affected, &others);
+    affected.len() > 1 && affected.len() * 100 > total * LOST_PERCENT_MAX && !is_planned_for
+}
+
+/// Whether `agents` are exactly one rack or zone. Apps are spread over these so that they can lose one.
+fn is_failure_domain(agents: &[&AgentInfo], others: &[&AgentInfo]) -> bool {
+    FAILURE_DOMAINS.into_iter().any(|name| {
+        let value = agents.first().and_then(|agent| agent.attributes.get(name));
+        let is_inside = |agent: &&AgentInfo| agent.attributes.get(name) == value;
+        value.is_some() && agents.iter().all(is_inside) && !others.iter().any(is_inside)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testkit::{TestCluster, an_agent};
+
+    /// Each character of `values` is the attribute of an agent.
+    fn engages(attribute: &str, values: &str, lost: &[usize]) -> bool {
+        let mut cluster = TestCluster::default();
+        let agent =
+            |(at, value): (usize, char)| an_agent(&format!("a{at}")).attribute(attribute, &value.to_string());
+        cluster.record(values.chars().enumerate().map(|it| agent(it).register()).collect());
+        let timed_out: Vec<_> = lost.iter().map(|at| AgentId::new(format!("a{at}"))).collect();
+        let missing = MissingAgents { without_contact: timed_out.iter().cloned().collect(), timed_out };
+        plan_brake(&cluster.state, &missing, Duration::from_secs(120), cluster.now()).is_some()
+    }
+
+    #[test]
+    fn stays_off_for_exactly_one_rack_or_zone_with_under_half_the_agents() {
+        assert!(!engages("rack", "aabbcc", &[0, 1]));
+        assert!(!engages("zone", "aabbcc", &[4, 5]));
+        assert!(engages("disk", "aabbcc", &[0, 1]));
+        assert!(engages("rack", "aabbcc", &[1, 2]));
+        assert!(engages("rack", "aaabbc", &[0, 1]));
+        assert!(engages("rack", "aaabbc", &[0, 1, 2]));
+        assert!(engages("rack", "aabbcc", &[0, 1, 2]));
+    }
 }

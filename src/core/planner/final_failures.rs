@@ -18,7 +18,8 @@ pub(super) fn final_failure(gate: &Gate<'_>, deployment: &DeploymentRow, app: &A
     match failed.filter(|_| verdict == Verdict::Blocked(Blocked::Failed(app.clone()))) {
         Some(task) => Some(format!(
             "its run on {} failed, and is not repeated by itself: {}",
-            task.hostname, task.status.message
+            state.host_label(task),
+            task.status.message
         )),
         None => Some(format!("it {}", verdict.describe(state, app)?)),
     }
@@ -35,7 +36,11 @@ fn used_up_restarts(state: &ClusterState, app: &AppId) -> Option<String> {
     let version = state.apps.get(app)?.version;
     let mut failed = state.app_instances(app).filter(|row| row.has_failed && row.version >= version);
     let task = failed.find(|row| !state.has_tolerated_failure(row))?.task.as_ref()?;
-    Some(format!("it has ended on {}, and has 'restart: {policy}': {}", task.hostname, task.status.message))
+    Some(format!(
+        "it has ended on {}, and has 'restart: {policy}': {}",
+        state.host_label(task),
+        task.status.message
+    ))
 }
 
 /// The apps of a failed deployment that wait, also through others, for a service that has failed for good.

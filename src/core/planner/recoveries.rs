@@ -75,7 +75,7 @@ fn check_start(
     } else if agent.can_run_tasks() {
         Ok(())
     } else {
-        Err(format!("agent {} takes no new tasks; 'platformd agents list' shows why", agent.info.hostname))
+        Err(format!("agent {} takes no new tasks; 'platformd agents list' shows why", agent.label()))
     }
 }
 

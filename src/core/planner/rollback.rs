@@ -167,7 +167,13 @@ pub fn rollout_failure(
         >= attempts.max(FAILURES_MIN)
     {
         let last = row.last_failure.as_ref().filter(|failure| failure.version >= current.last_config_change);
-        let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
+        let last = last.map(|failure| {
+            format!(
+                "; the last one on {}: {}",
+                state.label_or(&failure.agent, &failure.hostname),
+                failure.message
+            )
+        });
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));
     }
     if state.brake().is_some() {
@@ -243,13 +249,13 @@ fn is_behind_data_work(state: &ClusterState, rollout: &Rollout, app: &AppId) -> 
 
 fn failed_start(state: &ClusterState, row: &AppRow) -> Option<String> {
     let failed = row.failed_starts.iter().rfind(|it| !it.has_recovered)?;
-    let hostname = &state.agents.get(&failed.agent)?.info.hostname;
+    let hostname = state.agents.get(&failed.agent)?.label();
     Some(format!("the last start on {hostname} failed: {}", failed.message))
 }
 
 fn stalled_pull(state: &ClusterState, app: &AppId) -> Option<String> {
     let row = state.upgraded_with(app).find_map(|app| state.awaiting_pull(app).next())?;
-    Some(format!("the pull for {} on {} does not advance", row.app, row.task.as_ref()?.hostname))
+    Some(format!("the pull for {} on {} does not advance", row.app, state.host_label(row.task.as_ref()?)))
 }
 
 /// Names a new instance whose agent is still preparing it.
@@ -260,7 +266,7 @@ fn slow_start(state: &ClusterState, app: &AppId) -> Option<String> {
     Some(format!(
         "one is still starting on {}; if its image or files take longer to download, raise \
          upgradeStrategy.deadlineSeconds",
-        task.hostname
+        state.host_label(task)
     ))
 }
 

@@ -26,7 +26,7 @@ pub(super) fn awaited_verdict(
             let why = unready_reason(state, app, now).map(|why| format!(": {why}")).unwrap_or_default();
             return Err(format!(
                 "its new instance on {} was not ready in time, and runs on{why}",
-                task.hostname
+                state.host_label(task)
             ));
         }
         let due =
@@ -36,9 +36,11 @@ pub(super) fn awaited_verdict(
     let withdrawn = state.order.data.get(app).and_then(|row| row.withdrawn);
     let failure = state.apps.get(app).and_then(|row| row.last_failure.as_ref());
     match failure.filter(|_| awaited.is_none() && withdrawn >= Some(current.last_config_change)) {
-        Some(failure) => {
-            Err(format!("its new instance on {} was stopped: {}", failure.hostname, failure.message))
-        }
+        Some(failure) => Err(format!(
+            "its new instance on {} was stopped: {}",
+            state.label_or(&failure.agent, &failure.hostname),
+            failure.message
+        )),
         None => Ok(awaited),
     }
 }

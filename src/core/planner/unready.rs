@@ -31,7 +31,7 @@ pub(super) fn health_failure(
     {
         return Err(format!(
             "a new instance on {} was unhealthy after its start_period of {} s and {} more checks: {}",
-            failed.hostname,
+            state.label_or(&failed.agent, &failed.hostname),
             period.as_secs(),
             check.consecutive_failures,
             check.last_failure_cause.as_deref().unwrap_or_default()
@@ -70,7 +70,7 @@ pub(super) fn overdue_release(state: &ClusterState, app: &AppId) -> Option<Strin
             task.status.readiness.as_ref().filter(|it| it.is_overdue)?.release_obstacle.as_ref()?;
         Some(format!(
             "a new instance on {} was not ready after {} s: {obstacle}",
-            task.hostname,
+            state.host_label(task),
             check.deadline.as_secs()
         ))
     })
@@ -87,7 +87,7 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
             && task.started_at.is_some_and(|at| at.plus(min_ready) <= now)
     };
     let task = row.task.as_ref().filter(is_late)?;
-    let host = &task.hostname;
+    let host = state.host_label(task);
     if let Some(obstacle) = task.status.readiness.as_ref().and_then(|it| it.release_obstacle.as_ref()) {
         return Some(format!("the instance on {host} is not ready: {obstacle}"));
     }

@@ -62,7 +62,7 @@ pub fn plan_move(
 pub fn plan_drain_move(state: &ClusterState, volume: &PersistentVolume) -> Result<VolumeMove, String> {
     let (moves, short) = (&state.volume_moves, InstanceId::short(&volume.instance));
     if let Some(row) = moves.running().find(|row| row.from == volume.agent) {
-        let host = state.agents.get(&row.to).map_or("", |it| &it.info.hostname);
+        let host = state.agent_label(&row.to);
         return Err(format!("volume {} is on its way to {host}", row.volume.short()));
     }
     let requested = moves.drains.get(&volume.agent).map_or(0, |index| **index);

@@ -82,7 +82,7 @@ impl ClusterState {
     /// Why an upgrade cannot stop the old instances.
     pub fn pull_failure(&self, app: &AppId) -> Option<String> {
         self.awaiting_pull(app).find_map(|row| {
-            let (error, host) = (self.failed_pull(row)?, &row.task.as_ref()?.hostname);
+            let (error, host) = (self.failed_pull(row)?, self.host_label(row.task.as_ref()?));
             Some(format!(
                 "its new image is not available on {host}, where the old version keeps running: {error}"
             ))

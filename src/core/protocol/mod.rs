@@ -218,7 +218,9 @@ pub struct Register {
     #[serde(default)]
     pub seen: Option<Fence>,
     pub agent: AgentInfo,
-
+    /// The name of the machine, which constraints need before the first placement.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub machine: String,
     #[serde(default)]
     pub identity_token: IdentityToken,
     /// Whether a master has refused the agent since its last registration. If so, another agent with the same

@@ -14,7 +14,8 @@ use crate::domain::proxy_tags::TagClaim;
 use crate::domain::violation::truncated;
 use crate::domain::{
     ANY_ROLE, Access, AccessRole, AppId, Denial, GroupSettings, HostRoute, JobDefinition, JobId, Object,
-    RunSpec, Scope, TaskId, Violation, authorize, confinement, dns_label, group_role, proxy_tags,
+    RunId, RunSpec, Scope, TaskId, Timestamp, Violation, authorize, confinement, dns_label, group_role,
+    proxy_tags,
 };
 use crate::state::{ClusterState, DeploymentRow, KvOperation, Session};
 
@@ -174,6 +175,24 @@ fn new_quota_evasions(
     if found.is_empty() || old.is_some_and(|old| memory(old) == memory(new)) { Vec::new() } else { found }
 }
 
+/// A definition keeps the priority that it got from an admin.
+fn raised_priority(
+    state: &ClusterState,
+    role: &str,
+    old: Option<&RunSpec>,
+    new: &RunSpec,
+) -> Option<Violation> {
+    let allowed = state.max_priority(role).max(old.map_or(0, |old| old.lifecycle.priority));
+    let priority = new.lifecycle.priority;
+    (priority > allowed).then(|| {
+        let message = format!(
+            "must be at most {allowed}; an admin allows more with 'platformd quota set {} --max-priority {priority}'",
+            if role == ANY_ROLE { "\"*\"" } else { role }
+        );
+        Violation::new("/priority", message)
+    })
+}
+
 /// Allows a new definition of a job.
 pub fn job_definition(
     access: &Access,
@@ -183,6 +202,11 @@ pub fn job_definition(
 ) -> Result<(), Denial> {
     let violations = confinement::violations(access, &checked_job_spec(access, state, &new.spec));
     let mut violations: Vec<Violation> = violations.into_iter().map(|it| it.below("/run")).collect();
+    if !is_admin(access) {
+        let run = AppId::of_run(job, &RunId::at(Timestamp::default(), 0));
+        let old = state.jobs.get(job).map(|row| &row.definition.spec);
+        violations.extend(raised_priority(state, group_role(run.owner()), old, &new.spec));
+    }
     if let Some(scope) = &access.scope {
         let old = state.jobs.get(job).map(|row| &row.definition.dependencies);
         let added = new.dependencies.iter().filter(|id| old.is_none_or(|old| !old.contains(id)));
@@ -282,7 +306,9 @@ impl<'a> DefinitionCheck<'a> {
         }
         let current = self.state.current(app).map(|current| &current.spec);
         let mut violations = confinement::violations(self.access, spec);
-        violations.extend(new_quota_evasions(self.state, group_role(app.owner()), current, spec));
+        let role = group_role(app.owner());
+        violations.extend(new_quota_evasions(self.state, role, current, spec));
+        violations.extend(raised_priority(self.state, role, current, spec));
         let own_ports = current.map(RunSpec::service_ports).unwrap_or_default();
         let ports = spec.service_ports().into_iter().filter(|port| *port != 0 && !own_ports.contains(port));
         violations.extend(ports.filter_map(|port| self.check_port(port)));

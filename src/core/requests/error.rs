@@ -33,8 +33,8 @@ pub enum RequestError {
     /// Not all masters have this level yet.
     #[error("the request needs level {0}")]
     NeedsLevel(Level),
-    #[error("{0} deployments are running")]
-    TooManyDeployments(usize),
+    #[error("{0} deployments are running in the group {1}")]
+    TooManyDeployments(usize, String),
     #[error("all service ports from {from} to {to} are in use")]
     PortsExhausted { from: u16, to: u16 },
     /// `apply` refuses the planned commands, for example because another deployment locks an app.

@@ -1,6 +1,6 @@
 //! Turns one request into the commands that start its deployment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::edits::{InstancesToKill, plan};
@@ -18,7 +18,7 @@ use crate::state::{
     StartDeployment, apply, codec,
 };
 
-/// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
+/// Maximum number of concurrent deployments in a top-level group. Source: Marathon's `max_running_deployments`.
 const DEPLOYMENTS_MAX: usize = 100;
 
 /// Largest encoded deployment. Together with 1 MiB of other requests, it still fits into a log entry.
@@ -120,9 +120,6 @@ pub fn plan_request(
     deployment: &DeploymentId,
     context: &RequestContext,
 ) -> Result<(Vec<Command>, StartedDeployment), RequestError> {
-    if state.deployments.len() >= DEPLOYMENTS_MAX {
-        return Err(RequestError::TooManyDeployments(DEPLOYMENTS_MAX));
-    }
     let Request { change, instances_to_kill, access, .. } = request;
     let version = next_version(state, context.now);
     let edits = change.edits(access, state)?;
@@ -145,6 +142,9 @@ pub fn plan_request(
         let touched = state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
         cancelled.extend(touched.map(Arc::clone));
         cancelled.iter().try_for_each(|row| authorization::deployment(access, state, row))?;
+    }
+    if !edits.make_rollback() && !matches!(change, Change::Undo(_)) {
+        check_deployment_count(state, &planned.changes, &cancelled)?;
     }
     let start = StartDeployment {
         id: deployment.clone(),
@@ -193,6 +193,33 @@ pub fn plan_request(
         commands,
         StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
     ))
+}
+
+/// Each top-level group has its own limit, so that one team cannot block another. Deleting an app is always possible.
+fn check_deployment_count(
+    state: &ClusterState,
+    changes: &[AppChange],
+    cancelled: &[Arc<DeploymentRow>],
+) -> Result<(), RequestError> {
+    if state.deployments.len() < DEPLOYMENTS_MAX {
+        return Ok(());
+    }
+    let kept = changes.iter().filter(|change| change.content.is_some());
+    let mut running: BTreeMap<&str, usize> = kept.map(|change| (top_group(&change.app), 0)).collect();
+    for row in state.deployments.values().filter(|row| cancelled.iter().all(|other| other.id != row.id)) {
+        for group in row.remaining_apps().map(top_group).collect::<BTreeSet<&str>>() {
+            running.entry(group).and_modify(|count| *count += 1);
+        }
+    }
+    match running.into_iter().find(|(_, count)| *count >= DEPLOYMENTS_MAX) {
+        Some((group, _)) => Err(RequestError::TooManyDeployments(DEPLOYMENTS_MAX, format!("/{group}"))),
+        None => Ok(()),
+    }
+}
+
+/// `shop` for `/shop/eu/web`. Empty for an app that is in no group.
+fn top_group(app: &AppId) -> &str {
+    app.parent().split('/').nth(1).unwrap_or_default()
 }
 
 /// The apps of which a request sets only the number of instances. Marathon's clients do that with a partial update.

@@ -8,7 +8,7 @@ pub fn summarize_hostnames<'a>(
     state: &ClusterState,
     mut agents: impl Iterator<Item = &'a AgentId>,
 ) -> Option<String> {
-    let first = state.agent_name(agents.next()?).to_owned();
+    let first = state.agent_label(agents.next()?);
     Some(match agents.count() {
         0 => first,
         1 => format!("{first} (and 1 more agent)"),

@@ -12,7 +12,7 @@ pub fn waiting_for_agent(state: &ClusterState, run: &RunRow) -> Option<String> {
     let blocks = schedules.any(|it| it.enabled && it.concurrency == ConcurrencyPolicy::Forbid);
     Some(format!(
         "agent {} is unreachable, so the command may still run; it counts as failed at {lost_at}{}",
-        task.hostname,
+        state.host_label(task),
         if blocks { ", and scheduled times are skipped until then" } else { "" }
     ))
 }

@@ -3,8 +3,8 @@
 mod value_counts;
 
 use self::value_counts::ValueCounts;
-use crate::domain::{AgentInfo, AppVersion, Constraint, Operator, Pattern, is_hostname};
-use crate::state::{ClusterState, InstanceRow, Placement, TaskRow};
+use crate::domain::{AgentInfo, AppVersion, Constraint, Operator, Pattern, attribute_value, is_hostname};
+use crate::state::{AgentRow, ClusterState, InstanceRow, Placement, TaskRow};
 
 /// Maximum number of values listed in a message.
 const LISTED_VALUES_MAX: usize = 20;
@@ -106,7 +106,7 @@ impl ConstraintSet {
     }
 
     /// Whether all constraints hold for one more instance on an agent.
-    pub(super) fn allows(&self, agent: &AgentInfo) -> bool {
+    pub(super) fn allows(&self, agent: &AgentRow) -> bool {
         self.0.iter().all(|constraint| constraint.allows(agent))
     }
 
@@ -170,7 +170,8 @@ impl ConstraintSet {
                 Some(value) if constraint.predicate.depends_on_instances() => {
                     values.push((at, value.into_owned()));
                 }
-                _ if constraint.allows(agent) => {}
+                Some(value) if constraint.predicate.allows(&value, &constraint.counts) => {}
+                None if constraint.predicate.allows_missing() => {}
                 _ => return None,
             }
         }
@@ -192,7 +193,7 @@ impl ConstraintSet {
     }
 
     /// A message about the first constraint that does not hold.
-    pub(super) fn violation(&self, agent: &AgentInfo) -> Option<String> {
+    pub(super) fn violation(&self, agent: &AgentRow) -> Option<String> {
         self.0
             .iter()
             .find(|constraint| !constraint.allows(agent))
@@ -225,16 +226,13 @@ impl CompiledConstraint {
         }
     }
 
-    fn allows(&self, agent: &AgentInfo) -> bool {
-        match self.definition.attribute_value_of(agent) {
-            Some(value) => self.predicate.allows(&value, &self.counts),
-            None => self.predicate.allows_missing(),
-        }
+    fn allows(&self, agent: &AgentRow) -> bool {
+        self.predicate.allows_beside(&self.definition.field, agent, &self.counts)
     }
 
-    fn violation(&self, agent: &AgentInfo) -> String {
+    fn violation(&self, agent: &AgentRow) -> String {
         let field = &self.definition.field;
-        let Some(value) = self.definition.attribute_value_of(agent) else {
+        let Some(value) = self.definition.attribute_value_of(&agent.info) else {
             return format!("{}: agent has no {field}", self.definition);
         };
         let instances = match self.counts.count(&value) {
@@ -253,7 +251,10 @@ impl CompiledConstraint {
                 let first = self.counts.first().unwrap_or_default();
                 format!("{}: {field} is {value:?}, but the first instance is on {first:?}", self.definition)
             }
-            _ => format!("{}: {field} is {value:?}", self.definition),
+            _ => match agent.machine_name().filter(|name| is_hostname(field) && *name != value) {
+                Some(name) => format!("{}: {field} is {name:?} and {value:?}", self.definition),
+                None => format!("{}: {field} is {value:?}", self.definition),
+            },
         }
     }
 }
@@ -287,13 +288,24 @@ impl Predicate {
     }
 
     /// Whether agents without the attribute are allowed.
-    pub(super) fn allows_missing(&self) -> bool {
+    fn allows_missing(&self) -> bool {
         matches!(self, Self::Unlike(_))
     }
 
-    /// Whether a value is allowed while the app has no instances.
-    pub(super) fn allows_value(&self, value: &str) -> bool {
-        self.allows(value, &ValueCounts::default())
+    /// Whether an agent is allowed while the app has no instances.
+    pub(super) fn allows_agent(&self, field: &str, agent: &AgentRow) -> bool {
+        self.allows_beside(field, agent, &ValueCounts::default())
+    }
+
+    /// `hostname` is the address and the name of the machine. Counts use only the address, since names may repeat.
+    fn allows_beside(&self, field: &str, agent: &AgentRow, counts: &ValueCounts) -> bool {
+        let Some(value) = attribute_value(field, &agent.info) else { return self.allows_missing() };
+        let is_allowed = self.allows(&value, counts);
+        match agent.machine_name().filter(|_| !self.depends_on_instances() && is_hostname(field)) {
+            Some(name) if matches!(self, Self::Unlike(_)) => is_allowed && self.allows(name, counts),
+            Some(name) => is_allowed || self.allows(name, counts),
+            None => is_allowed,
+        }
     }
 
     fn allows(&self, value: &str, counts: &ValueCounts) -> bool {

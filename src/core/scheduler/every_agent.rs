@@ -3,25 +3,21 @@
 use std::collections::BTreeSet;
 
 use super::constraints::Predicate;
-use crate::domain::{AgentId, AgentInfo, RunSpec};
-use crate::state::{AgentAvailability, ClusterState};
+use crate::domain::{AgentId, RunSpec};
+use crate::state::{AgentAvailability, AgentRow, ClusterState};
 
 /// Agents on which an app with `everyAgent` has to run: those that are reachable, not draining, and allowed by its
 /// constraints. Whether they have enough free resources does not matter.
 pub fn every_agent_targets<'a>(state: &'a ClusterState, spec: &RunSpec) -> BTreeSet<&'a AgentId> {
     let constraints: Vec<_> = spec.constraints.iter().map(|it| (it, Predicate::of(it, 0))).collect();
-    let is_allowed = |agent: &AgentInfo| {
-        constraints.iter().all(|(constraint, predicate)| match constraint.attribute_value_of(agent) {
-            Some(value) => predicate.allows_value(&value),
-            None => predicate.allows_missing(),
-        })
-    };
+    let is_allowed =
+        |agent: &AgentRow| constraints.iter().all(|(it, predicate)| predicate.allows_agent(&it.field, agent));
     let needed = spec.needed_capabilities();
     let rows = state.agents.values().filter(|row| {
         row.availability == AgentAvailability::Registered
             && row.info.capabilities().includes(needed)
             && !state.drains.contains(&row.info.id)
-            && is_allowed(&row.info)
+            && is_allowed(row)
     });
     rows.map(|row| &row.info.id).collect()
 }

@@ -72,6 +72,8 @@ pub struct Explanation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InfeasibleAgent {
     pub info: Arc<AgentInfo>,
+    /// For messages.
+    pub label: String,
     /// At least one. The first is the reason that the agent is counted under.
     pub unmet: Vec<UnmetRequirement>,
 }
@@ -120,14 +122,14 @@ pub fn explain(
     for agent in state.agents.values() {
         let unmet = match requirements.only_agent.as_ref().and_then(|only| state.agents.get(only)) {
             Some(only) if only.info.id != agent.info.id => {
-                vec![UnmetRequirement::VolumesElsewhere { hostname: only.info.hostname.clone() }]
+                vec![UnmetRequirement::VolumesElsewhere { hostname: only.label() }]
             }
             _ => check.unmet(agent),
         };
         if unmet.is_empty() {
             eligible.push(agent);
         } else {
-            ineligible.push(InfeasibleAgent { info: Arc::clone(&agent.info), unmet });
+            ineligible.push(InfeasibleAgent { info: Arc::clone(&agent.info), label: agent.label(), unmet });
         }
     }
     let live = instances::live_instances(state, app);
@@ -208,7 +210,7 @@ fn count_reasons(ineligible: &[InfeasibleAgent]) -> Vec<ReasonSummary> {
             let (agent, unmet) = group.iter().min_by_key(|(_, unmet)| unmet.shortage())?;
             let agents = group.len();
             let details = unmet.details(agents);
-            let details = details.map(|details| format!(" ({details}, on {})", agent.info.hostname));
+            let details = details.map(|details| format!(" ({details}, on {})", agent.label));
             let message = format!(
                 "{} {}{}",
                 pluralize(agents, "agent", "agents"),

@@ -36,7 +36,7 @@ pub(super) fn satisfies_constraints(requirements: &Requirements, capacity: &Agen
     capacity.agent.capabilities().includes(requirements.capabilities)
         && !requirements.occupied.contains(&info.id)
         && requirements.only_agent.as_ref().is_none_or(|only| *only == info.id)
-        && requirements.constraints.allows(info)
+        && requirements.constraints.allows(capacity.agent)
 }
 
 /// Explains that an agent is connected, but cannot start tasks because of a condition such as disk pressure.

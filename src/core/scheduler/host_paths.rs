@@ -16,7 +16,7 @@ pub fn host_agent_for<'a>(state: &'a ClusterState, version: &'a AppVersion) -> O
             matches!(rule.operator, Operator::Unique | Operator::GroupBy | Operator::MaxPer);
         is_hostname(&rule.field) && rule.operand.is_some() && !counts_instances
     });
-    ConstraintSet::of(state, &by_name).allows(&state.agents.get(agent)?.info).then_some(agent)
+    ConstraintSet::of(state, &by_name).allows(state.agents.get(agent)?).then_some(agent)
 }
 
 /// A live instance that must end before one of `version` starts, because it is on its way out and may still write.

@@ -41,7 +41,7 @@ pub fn misplaced(state: &ClusterState, app: &AppId) -> Vec<(InstanceId, String)>
     for (row, task) in rows {
         let Some(agent) = state.agents.get(&task.agent) else { continue };
         constraints.remove_instance(&agent.info);
-        match constraints.violation(&agent.info) {
+        match constraints.violation(agent) {
             Some(violation) => found.push((row.id.clone(), violation)),
             None => constraints.add_instance(&agent.info),
         }

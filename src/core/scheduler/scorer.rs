@@ -12,7 +12,7 @@ use self::spread::SpreadScorer;
 use super::constraints::Predicate;
 use super::rank::is_ranked;
 use crate::domain::{AgentInfo, AppId, AppVersion, AttributePreference, RunSpec, Strategy, attribute_value};
-use crate::state::{ClusterState, InstanceRow, Placement};
+use crate::state::{AgentRow, ClusterState, InstanceRow, Placement};
 
 /// One point. Scores are stored in thousandths of a point.
 const POINT: i64 = 1_000;
@@ -150,7 +150,8 @@ impl Scorer {
         }
     }
 
-    pub(super) fn score_key_of(&mut self, agent: &AgentInfo) -> ScoreKey {
+    pub(super) fn score_key_of(&mut self, row: &AgentRow) -> ScoreKey {
+        let agent = &row.info;
         let spreads = self.spreads.iter_mut().map(|spread| spread.value_id(agent));
         let affinities = self.affinities.iter_mut().map(|affinity| affinity.value_id(agent));
         let values = spreads.chain(affinities).collect();
@@ -158,7 +159,7 @@ impl Scorer {
             preference_points: self
                 .preferences
                 .iter()
-                .map(|(preference, predicate)| attribute_points(preference, predicate, agent))
+                .map(|(preference, predicate)| attribute_points(preference, predicate, row))
                 .sum(),
             values,
         }
@@ -207,16 +208,17 @@ impl Scorer {
     /// The components of an agent's score that are not 0.
     pub(super) fn components(
         &mut self,
-        agent: &AgentInfo,
+        row: &AgentRow,
         load: u64,
         instances_on_agent: u32,
     ) -> Vec<ScoreComponent> {
+        let agent = &row.info;
         let mut components = Vec::new();
         for (at, (preference, predicate)) in self.preferences.iter().enumerate() {
             components.push(ScoreComponent {
                 preference: format!("preferences({at})"),
                 why: preference.to_string(),
-                points: attribute_points(preference, predicate, agent),
+                points: attribute_points(preference, predicate, row),
             });
         }
         let instances = self.instances;
@@ -251,8 +253,8 @@ impl Scorer {
     }
 }
 
-fn attribute_points(preference: &AttributePreference, predicate: &Predicate, agent: &AgentInfo) -> i64 {
-    let value = attribute_value(&preference.attribute, agent);
-    let holds = value.is_some_and(|value| predicate.allows_value(&value));
+fn attribute_points(preference: &AttributePreference, predicate: &Predicate, agent: &AgentRow) -> i64 {
+    let field = &preference.attribute;
+    let holds = predicate.allows_agent(field, agent) && attribute_value(field, &agent.info).is_some();
     if holds { i64::from(preference.weight) * POINT } else { 0 }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use super::constraints::ConstraintSet;
 use super::scorer::Scorer;
 use crate::domain::{AgentId, AgentInfo, KillSelection, RunSpec, Strategy};
-use crate::state::{ClusterState, InstanceRow};
+use crate::state::{AgentRow, ClusterState, InstanceRow};
 
 /// Where the instances of an app are.
 pub(crate) struct Surplus<'a> {
@@ -73,10 +73,11 @@ impl<'a> Surplus<'a> {
     /// The greatest is stopped first: constraints count before preferences or the default spread, and these before age.
     fn rank(&mut self, left: &VecDeque<(usize, &InstanceRow)>) -> Option<(u64, i64, Reverse<usize>)> {
         let (at, row) = left.front()?;
-        let Some(agent) = agent_of(self.state, row) else { return Some((0, 0, Reverse(*at))) };
+        let Some(machine) = row_of(self.state, row) else { return Some((0, 0, Reverse(*at))) };
+        let agent = &machine.info;
         let instances = self.on_agent.get(&agent.id).copied().unwrap_or(0);
         let crowding = self.scorer.as_mut().map_or(i64::from(instances), |scorer| {
-            let key = scorer.score_key_of(agent);
+            let key = scorer.score_key_of(machine);
             -scorer.agent_points(&key, 0, instances) - scorer.spread_points(&key)
         });
         Some((self.constraints.crowding(agent), crowding, Reverse(*at)))
@@ -84,7 +85,11 @@ impl<'a> Surplus<'a> {
 }
 
 fn agent_of<'a>(state: &'a ClusterState, row: &InstanceRow) -> Option<&'a AgentInfo> {
-    Some(&state.agents.get(&row.task.as_ref().filter(|task| task.is_live())?.agent)?.info)
+    Some(&row_of(state, row)?.info)
+}
+
+fn row_of<'a>(state: &'a ClusterState, row: &InstanceRow) -> Option<&'a AgentRow> {
+    Some(state.agents.get(&row.task.as_ref().filter(|task| task.is_live())?.agent)?)
 }
 
 #[cfg(test)]

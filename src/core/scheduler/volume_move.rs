@@ -16,7 +16,7 @@ pub fn check_move_target(
     volume: &PersistentVolume,
     target: &AgentRow,
 ) -> Result<Resources, String> {
-    let host = &target.info.hostname;
+    let host = target.label();
     if target.info.id == volume.agent {
         return Err(format!("the volume is on {host} already"));
     }
@@ -35,7 +35,7 @@ pub fn check_move_target(
         let mut constraints = ConstraintSet::of(state, version);
         let leaving = own().filter_map(|row| state.agents.get(&counted_task_for(row, version)?.agent));
         leaving.for_each(|agent| constraints.remove_instance(&agent.info));
-        if let Some(violation) = constraints.violation(&target.info) {
+        if let Some(violation) = constraints.violation(target) {
             return Err(format!("{host} does not meet a constraint of {app}: {violation}"));
         }
         let mut requirements = Requirements::of_spec(&version.spec);
@@ -88,9 +88,7 @@ pub fn choose_restore_agent<'a>(state: &'a ClusterState, owner: &AppId) -> Optio
         let is_active =
             row.can_run_tasks() && !state.drains.contains(&row.info.id) && row.info.is_supported();
         is_active
-            && needs
-                .iter()
-                .all(|(rules, needed)| rules.allows(&row.info) && row.capabilities().includes(*needed))
+            && needs.iter().all(|(rules, needed)| rules.allows(row) && row.capabilities().includes(*needed))
     };
     state.agents.values().filter(|row| suits(row)).min_by_key(|row| load(row)).map(|row| &row.info.id)
 }

@@ -239,6 +239,10 @@ pub enum InstanceChange {
     Stopping {
         reason: String,
     },
+    /// Follows `Stopping`, whose reason names no app, since readers with another scope see it.
+    StoppedFor {
+        app: AppId,
+    },
     /// Its task was asked to stop because it fails its health checks.
     StoppingUnhealthy {
         reason: String,

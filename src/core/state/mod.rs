@@ -30,6 +30,7 @@ pub mod invariants;
 pub mod jobs;
 pub mod joins;
 pub mod kv;
+mod machine_names;
 mod order;
 mod owner;
 pub mod packed;

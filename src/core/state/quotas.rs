@@ -153,6 +153,11 @@ impl ClusterState {
         })
     }
 
+    /// The highest priority that a deployer may give in `role`. The nearest quota decides.
+    pub fn max_priority(&self, role: &str) -> i32 {
+        role_and_parents(role).find_map(|role| self.quotas.get(role)).map_or(0, |quota| quota.max_priority)
+    }
+
     /// A quota counts what tasks request. These are the places in `spec` that let a task of `role` use more memory than that.
     pub fn memory_beyond_quota(&self, role: &str, spec: &RunSpec) -> Vec<Violation> {
         let Some(RoleLimit { role, .. }) = self.role_limits(role).find(|it| it.kind == ResourceKind::Mem)

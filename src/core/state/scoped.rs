@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::event::{AppEvent, DeploymentChange, DeploymentEvent, LivePlan};
+use super::event::{AppEvent, DeploymentChange, DeploymentEvent, InstanceChange, LivePlan};
 use super::frameworks::Frameworks;
 use super::index::ServicePorts;
 use super::{
@@ -243,7 +243,11 @@ impl Event {
         match self {
             Self::App(event) => scope.covers_app(&event.app).then(|| app_event_within(scope, event, state)),
             Self::Deployment(event) => deployment_event_within(scope, event),
-            Self::Instance(event) => scope.covers_app(&event.app).then(|| self.clone()),
+            Self::Instance(event) => {
+                let names_other =
+                    matches!(&event.change, InstanceChange::StoppedFor { app } if !scope.covers_app(app));
+                (scope.covers_app(&event.app) && !names_other).then(|| self.clone())
+            }
             Self::Job(event) => scope.covers_job(event.job.as_str()).then(|| self.clone()),
             _ => None,
         }

@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::time::Instant;
 
-use super::registration::{ContactTimes, RegistrationDecision, admit, key_error};
+use super::registration::{ContactTimes, RegistrationDecision, admit, key_error, record_name};
 use super::restored::lost_log;
 use super::sessions::SessionEntry;
 use super::{Dispatcher, HEARTBEAT, fence};
@@ -52,7 +52,8 @@ pub(super) async fn admit_session(
         RegistrationDecision::Refused(reason) => return refuse(connection, agent, reason).await,
         RegistrationDecision::Record(command) => {
             sessions.expect_agent(agent);
-            match store.propose(vec![command], Some(leadership.term)).await {
+            let commands = std::iter::once(command).chain(record_name(&store.snapshot(), register)).collect();
+            match store.propose(commands, Some(leadership.term)).await {
                 Ok(applied) => {
                     if let Some(refusal) = applied.refusal() {
                         return refuse(connection, agent, refusal.to_string()).await;

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::ConnectionStatus;
 use platformd_base::transport::PublicKey;
-use platformd_core::domain::{AgentId, AgentInfo, agent_limits};
+use platformd_core::domain::{AgentId, AgentInfo, MachineReport, agent_limits};
 use platformd_core::protocol::Register;
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, Command};
 
@@ -70,6 +70,14 @@ pub(super) fn admit(
         && row.held_ports == register.held_ports
         && row.identity_token == identity_token;
     if is_unchanged { RegistrationDecision::Unchanged } else { record(info, register, identity_token) }
+}
+
+/// Recorded together with the registration, since `UNLIKE` must exclude the machine from its first moment.
+pub(super) fn record_name(state: &ClusterState, register: &Register) -> Option<Command> {
+    let known = state.agents.get(&register.agent.id).and_then(|row| row.machine.as_deref());
+    let report = MachineReport { name: register.machine.clone(), ..known.cloned().unwrap_or_default() };
+    (!report.name.is_empty() && known != Some(&report) && report.is_within_limits())
+        .then(|| Command::RecordMachine { agent: register.agent.id.clone(), report: report.into() })
 }
 
 /// Why a connection with `own_key`, or else with the shared agent secret, cannot speak for `agent`.

@@ -162,6 +162,7 @@ fn register(info: AgentInfo, tasks: Vec<TaskReport>) -> FromAgent {
         cluster: None,
         seen: None,
         agent: info,
+        machine: String::new(),
         identity_token: IdentityToken::default(),
         was_refused: false,
         held_ports: PortRanges::default(),
@@ -422,6 +423,16 @@ async fn writes_nothing_on_unchanged_registration() {
     let before = rig.store.snapshot().index;
     welcomed(&mut rig.connect(info("boot", 1), Vec::new()).await).await;
     assert_eq!(rig.store.snapshot().index, before);
+}
+
+#[tokio::test]
+async fn records_the_name_of_the_machine_with_the_registration() {
+    let rig = rig().await;
+    let mut connection = Security::off().dial(&rig.address, Purpose::Agent).await.unwrap();
+    let FromAgent::Register(register) = register(info("boot", 1), Vec::new()) else { unreachable!() };
+    connection.send(&FromAgent::Register(Register { machine: "web-1".into(), ..register })).await.unwrap();
+    welcomed(&mut connection).await;
+    assert_eq!(rig.store.snapshot().agents.get(&AgentId::new("a1")).unwrap().machine_name(), Some("web-1"));
 }
 
 #[tokio::test]

@@ -40,8 +40,8 @@ pub enum ServiceError {
     CannotPromote(DeploymentId, &'static str),
     #[error(transparent)]
     Join(platformd_core::state::joins::JoinRefusal),
-    #[error("{0} deployments are running")]
-    TooManyDeployments(usize),
+    #[error("{0} deployments are running in the group {1}")]
+    TooManyDeployments(usize, String),
     /// Not all masters have this level yet. Nothing was recorded.
     #[error("the request needs level {0}")]
     NeedsLevel(Level),
@@ -73,7 +73,7 @@ impl From<RequestError> for ServiceError {
             RequestError::Hazards(hazards) => Self::Hazards(hazards),
             RequestError::VersionConflict(app) => Self::VersionConflict(app),
             RequestError::NeedsLevel(level) => Self::NeedsLevel(level),
-            RequestError::TooManyDeployments(count) => Self::TooManyDeployments(count),
+            RequestError::TooManyDeployments(count, group) => Self::TooManyDeployments(count, group),
             RequestError::PortsExhausted { from, to } => Self::PortsExhausted { from, to },
             RequestError::Refused(refusal) => refusal.into(),
         }

@@ -7,7 +7,7 @@ use super::{Caller, ClusterService, ServiceError, authorization};
 use platformd_base::env::random_uuid;
 use platformd_core::domain::StartedRun;
 use platformd_core::domain::{
-    AppId, Denial, InstanceId, JobId, Object, RunCause, RunId, RunSpec, Schedule, Timestamp,
+    AppId, Denial, InstanceId, JobId, Level, Object, RunCause, RunId, RunSpec, Schedule, Timestamp,
 };
 use platformd_core::planner::{plan_start, run_like};
 use platformd_core::requests::check_stored_images;
@@ -290,6 +290,9 @@ fn check_job(
     authorization::job_definition(&caller.access, state, id, &content.definition)?;
     check_dependencies(state, id, &content, &planned.jobs)?;
     let spec = &content.definition.spec;
+    if spec.lifecycle.priority != 0 && state.level() < Level::V0_5 {
+        return Err(ServiceError::NeedsLevel(Level::V0_5).into());
+    }
     check_stored_images(state, stored, spec).map_err(ServiceError::from)?;
     // The schedule of a job whose app is gone can still be changed.
     if let Some(like) = spec.like.as_ref().filter(|_| stored != Some(spec))

@@ -2,7 +2,7 @@
 
 use super::{Caller, ClusterService, ServiceError};
 use platformd_base::store::View;
-use platformd_core::domain::{Quota, quota_role_error};
+use platformd_core::domain::{Level, Quota, quota_role_error};
 use platformd_core::state::Command;
 
 const QUOTAS_MAX: usize = 1_000;
@@ -19,6 +19,9 @@ impl ClusterService {
         let state = self.store.consistent_snapshot().await?;
         if state.quotas.len() >= QUOTAS_MAX && !state.quotas.contains(role) {
             return Err(ServiceError::Conflict(format!("There are {QUOTAS_MAX} quotas. Delete some.")));
+        }
+        if quota.max_priority != 0 && state.level() < Level::V0_5 {
+            return Err(ServiceError::NeedsLevel(Level::V0_5));
         }
         let set = Command::SetQuota { role: role.to_owned(), quota: Some(Box::new(quota)) };
         self.propose(caller, vec![set]).await?;

@@ -6,7 +6,7 @@ import { linkTo } from './router.js';
 import { icon } from './status.js';
 
 /**
- * @typedef {{ code: string, message: string, cause?: string, since?: string, app?: string, agent?: string, agentId?: string,
+ * @typedef {{ code: string, message: string, cause?: string, since?: string, app?: string, agent?: string, machine?: string, agentId?: string,
  *   master?: string, job?: string, datacenter?: string }} Problem
  */
 
@@ -53,8 +53,8 @@ function linkOf({ code, app, agent, agentId, job }) {
 
 /** @param {Problem} problem */
 function row(problem) {
-  const { code, app, agent, master, job, datacenter, since } = problem, [shape, title] = LOOKS[code] ?? ['warning', 'needs attention'];
-  return html`<li><a href="${linkOf(problem)}" data-row data-app="${app}">${icon(shape)}<div><b>${app ?? agent ?? master ?? job ?? datacenter ?? 'The cluster'}</b> ${title}<p>${textOf(problem)}</p></div>
+  const { code, app, agent, machine, master, job, datacenter, since } = problem, [shape, title] = LOOKS[code] ?? ['warning', 'needs attention'];
+  return html`<li><a href="${linkOf(problem)}" data-row data-app="${app}">${icon(shape)}<div><b>${app ?? machine ?? agent ?? master ?? job ?? datacenter ?? 'The cluster'}</b> ${title}<p>${textOf(problem)}</p></div>
     <span>${since && formatAgo(since)}</span></a></li>`;
 }
 

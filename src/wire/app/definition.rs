@@ -103,6 +103,7 @@ pub(in super::super) fn read_app(
     read_policies(&mut fields, &mut spec);
     spec.dependencies = read_dependencies(&mut fields, &group);
     spec.lifecycle = super::lifecycle::read(&mut fields, &spec, &group);
+    spec.lifecycle.priority = super::lifecycle::read_priority(&mut fields);
     spec.placement = placement::read(&mut fields, &group);
     let settings = network::read(&mut fields);
     spec.container = settings.container;
@@ -184,6 +185,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
     put("tty", tty.then_some(Value::Bool(true)));
     put("containers", pod.as_ref().map(|pod| json!(containers_json(pod))));
     put("portDefinitions", is_host.then(|| port_definitions.iter().map(encode::port_definition).collect()));
+    map.extend(super::lifecycle::write_priority(spec));
     map
 }
 

@@ -1,4 +1,4 @@
-//! Decodes and encodes `lifecycle`.
+//! Decodes and encodes `lifecycle`, and `priority`, which is stored in it.
 
 use std::time::Duration;
 
@@ -7,6 +7,16 @@ use serde_json::{Map, Value, json};
 use super::super::reader::Fields;
 use platformd_core::domain::run_spec::lifecycle::{Lifecycle, RestartPolicy};
 use platformd_core::domain::{AppId, RunSpec};
+
+pub(crate) fn read_priority(fields: &mut Fields) -> i32 {
+    fields.signed_integer("priority").unwrap_or_default()
+}
+
+/// Omits the default, which Marathon's and Metronome's clients do not expect.
+pub(crate) fn write_priority(spec: &RunSpec) -> Option<(String, Value)> {
+    let priority = spec.lifecycle.priority;
+    (priority != 0).then(|| ("priority".to_owned(), json!(priority)))
+}
 
 /// Call this after `spec.dependencies` is set.
 pub(super) fn read(fields: &mut Fields, spec: &RunSpec, group: &str) -> Lifecycle {

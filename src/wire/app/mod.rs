@@ -9,7 +9,7 @@ pub(super) mod encode;
 pub(super) mod health;
 mod info;
 pub(super) mod inputs;
-mod lifecycle;
+pub(crate) mod lifecycle;
 pub(super) mod network;
 mod placement;
 mod readiness;

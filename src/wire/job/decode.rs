@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::super::app::definition::INT_MAX;
+use super::super::app::lifecycle::{read_priority, write_priority};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Problems, readable_message};
 use super::run;
@@ -75,6 +76,7 @@ pub(super) fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Opt
     let description = fields.text("description");
     let labels = fields.text_map("labels").unwrap_or_default();
     let dependencies = read_dependencies(&mut fields);
+    let priority = read_priority(&mut fields);
     let mut schedules = fields.list("schedules").unwrap_or_default();
     if schedules.len() > 1 {
         fields.violation("schedules", format!("has size {}, expected 1 or less", schedules.len()));
@@ -97,7 +99,9 @@ pub(super) fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Opt
     document.insert("dependencies".to_owned(), ids.collect());
     document.insert("labels".to_owned(), json!(labels));
     document.extend(description.map(|text| ("description".to_owned(), json!(text))));
-    let run::Run { document: run, spec, restart } = run?;
+    let run::Run { document: run, mut spec, restart } = run?;
+    spec.lifecycle.priority = priority;
+    document.extend(write_priority(&spec));
     document.insert("run".to_owned(), Value::Object(run));
     let document = Value::Object(document).to_string();
     if document.len() > SPEC_BYTES_MAX {

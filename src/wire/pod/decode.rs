@@ -8,7 +8,7 @@ use super::super::app::Decoded;
 use super::super::app::definition::{
     FACTOR_MAX, INT_MAX, parse_version, read_id, read_kill_selection, read_options, read_unreachable,
 };
-use super::super::app::{inputs, network, roles, volumes};
+use super::super::app::{inputs, lifecycle, network, roles, volumes};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Item, Problems};
 use super::container;
@@ -51,6 +51,7 @@ fn read_pod(body: &Value, problems: &Problems) -> Option<(Option<AppId>, RunSpec
     if let Some(networks) = network::read_networks(&mut fields) {
         shared.networks = networks;
     }
+    shared.lifecycle.priority = lifecycle::read_priority(&mut fields);
     read_scaling(&mut fields, &mut shared);
     read_scheduling(&mut fields, &mut shared, group);
     read_executor_resources(&mut fields);

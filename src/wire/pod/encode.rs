@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::super::app::{encode, health, inputs};
+use super::super::app::{encode, health, inputs, lifecycle};
 use super::super::decode::into_map;
 use super::super::number::{millionths, scalar};
 use platformd_core::domain::{
@@ -66,6 +66,7 @@ pub fn definition_json(id: &str, spec: &RunSpec) -> Map<String, Value> {
     }));
     put(&mut map, "user", user.as_ref().map(|user| json!(user)));
     put(&mut map, "secrets", inputs::write_secrets(spec));
+    map.extend(lifecycle::write_priority(spec));
     map
 }
 

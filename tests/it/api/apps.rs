@@ -329,3 +329,27 @@ async fn rejects_more_than_100_running_deployments() {
         "{message}"
     );
 }
+
+#[tokio::test]
+async fn limits_deployments_by_top_level_group_and_never_deletions_or_rollbacks() {
+    let api = TestApi::default();
+    let app = |id: &str| json!({"id": id, "cmd": "x"});
+    for id in ["/preview/old", "/preview/fixed"] {
+        api.post("/v2/apps", app(id)).await.expect_status(201);
+    }
+    api.settle();
+    let version = api.get("/v2/apps/preview/fixed").await.json()["app"]["version"].clone();
+    api.put("/v2/apps/preview/fixed", json!({"cmd": "y"})).await.expect_status(200);
+    api.settle();
+    for at in 0..100 {
+        api.post("/v2/apps", app(&format!("/preview/p{at}/web"))).await.expect_status(201);
+    }
+    let refused = api.post("/v2/apps", app("/preview/more")).await.expect_status(403);
+    assert!(refused.text.contains("in the group /preview"), "{}", refused.text);
+    api.put("/v2/apps/preview/p0/web?force=true", json!({"cmd": "y"})).await.expect_status(200);
+    api.post("/v2/apps", app("/shop/web")).await.expect_status(201);
+    api.post("/v2/apps", app("/web")).await.expect_status(201);
+    api.put("/v2/apps/preview/fixed", json!({"version": version})).await.expect_status(200);
+    api.delete("/v2/apps/preview/old").await.expect_status(200);
+    api.delete("/v2/groups/preview?force=true").await.expect_status(200);
+}

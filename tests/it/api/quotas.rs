@@ -28,7 +28,7 @@ async fn limits_apps_and_jobs_and_says_so() {
         api.get("/v1/jobs/shop.report/explain").await.json()["explanation"]["reasons"][0]["reason"],
         "quota"
     );
-    let quota = json!({"role": "shop", "limits": {"cpus": 2.0}, "weight": 2.0, "share": 0.25,
+    let quota = json!({"role": "shop", "limits": {"cpus": 2.0}, "weight": 2.0, "maxPriority": 0, "share": 0.25,
                        "used": {"cpus": 2.0, "mem": 32.0, "disk": 0.0, "gpus": 0.0}});
     assert_eq!(api.get("/v1/quotas").await.json()["quotas"], json!([quota]));
     api.delete("/v1/quotas/shop").await.expect(200, quota);
@@ -44,7 +44,8 @@ async fn refuses_bad_quotas() {
         ("shop", json!({"limits": {"cpu": 1}}), "expected cpus, mem, disk or gpus"),
         ("shop", json!({"limits": {"mem": -1}}), "/limits/mem"),
         ("shop", json!({"weight": 0}), "between 0.001 and 1000"),
-        ("shop", json!({"cpus": 1}), "expected `limits` or `weight`"),
+        ("shop", json!({"cpus": 1}), "expected one of `limits`, `weight`, `maxPriority`"),
+        ("shop", json!({"maxPriority": -1}), "must not be negative"),
         ("a%20b", json!({}), "must not contain spaces"),
         ("%2Fshop", json!({}), "without its first slash"),
     ] {

@@ -49,6 +49,7 @@ impl Leader {
             cluster: None,
             seen: None,
             agent: an_agent(id).with_proxy().info(),
+            machine: String::new(),
             identity_token: Default::default(),
             was_refused: false,
             held_ports: Default::default(),

@@ -175,10 +175,14 @@ impl Cluster {
     }
 
     pub fn add_agent(&mut self) {
+        self.add_agent_with("cpus:4;mem:2048;disk:1000", "kind:test");
+    }
+
+    pub fn add_agent_with(&mut self, resources: &str, attributes: &str) {
         let n = self.agents.len();
         self.agents.push(None);
-        self.resources.push(format!("cpus:4;mem:2048;disk:1000;{}", task_ports()));
-        self.attributes.push("kind:test".to_owned());
+        self.resources.push(format!("{resources};{}", task_ports()));
+        self.attributes.push(attributes.to_owned());
         self.proxies.push(self.proxy);
         self.start_agent(n);
         self.wait_for_agents(n + 1);

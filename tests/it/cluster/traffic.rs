@@ -12,7 +12,7 @@ use crate::spawned::free_addresses;
 const CLIENTS: usize = 8;
 
 /// Clients that send one request after the other until [`Load::end`].
-struct Load {
+pub struct Load {
     is_done: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
     failures: Arc<Mutex<Vec<String>>>,
@@ -20,7 +20,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(address: &str) -> Self {
+    pub fn start(address: &str) -> Self {
         let (is_done, answered, failures) = (Arc::default(), Arc::default(), Arc::default());
         let client = |_| {
             let (is_done, answered, failures): (Arc<AtomicBool>, Arc<AtomicU64>, Arc<Mutex<Vec<String>>>) =
@@ -43,7 +43,7 @@ impl Load {
     }
 
     /// Waits until some more requests were answered.
-    fn go_on(&self) {
+    pub fn go_on(&self) {
         let until = self.answered.load(Ordering::Relaxed) + 2 * CLIENTS as u64;
         eventually("requests are answered", || {
             (self.answered.load(Ordering::Relaxed) >= until).then_some(())
@@ -51,7 +51,7 @@ impl Load {
         assert_eq!(*self.failures.lock().unwrap(), [""; 0]);
     }
 
-    fn end(self) {
+    pub fn end(self) {
         self.go_on();
         self.is_done.store(true, Ordering::Relaxed);
         self.clients.into_iter().for_each(|client| client.join().unwrap());

@@ -22,10 +22,13 @@ fn applies_allow_and_address_and_refuses_other_ports() {
     first.set_up(&["init"]).expect_error(2, "cluster and advertise-cluster below [master]");
     first.cluster = port;
 
-    assert!(first.set_up(&["init", "--allow", "exec"]).expect_success().contains("Changed"));
+    first.set_up(&["init", "--attributes", "rack"]).expect_error(2, "expected 'rack:r1;zone:a'");
+    let changed = first.set_up(&["init", "--allow", "exec", "--attributes", "rack:r7"]).expect_success();
+    assert!(changed.contains("Changed"));
     drop(agent);
     let _agent = first.start(&["agent", "--runtime", "process", "--proxy", "off"]);
     eventually("exec is allowed", || (first.run(&["exec", "nap", "--", "true"]).code == 0).then_some(()));
+    assert!(first.run(&["agents", "list"]).expect_success().contains("rack:r7"));
     drop(master);
 
     first.set_up(&["init", "--address", "127.0.0.2"]).expect_success();

@@ -117,7 +117,8 @@ async fn changed_quotas(context: &Context, call: Call) -> Result<Vec<(String, Qu
     let mut quotas = Vec::new();
     if call.r#type == Some(CallType::UpdateQuota) {
         for config in required(call.update_quota, "update_quota")?.quota_configs {
-            let quota = Quota { weight: current(&config.role)?.weight, ..limits(&config)? };
+            let Quota { weight, max_priority, .. } = current(&config.role)?;
+            let quota = Quota { weight, max_priority, ..limits(&config)? };
             quotas.push((config.role, quota));
         }
         return Ok(quotas);

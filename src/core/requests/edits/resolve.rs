@@ -192,7 +192,10 @@ impl Resolver<'_> {
         let base = base.and_then(|version| self.state.versions.get(&(app.clone(), version)));
         self.data_defaults.add(app, base.map(|it| &it.spec), spec);
         if self.state.level() < Level::V0_5 {
-            if spec.lifecycle.stays_on_agent || spec.upgrade.options.ignore_image_check.is_some() {
+            if spec.lifecycle.stays_on_agent
+                || spec.lifecycle.priority != 0
+                || spec.upgrade.options.ignore_image_check.is_some()
+            {
                 return Err(RequestError::NeedsLevel(Level::V0_5));
             }
             // The option itself has the same effect, and all masters know it.

@@ -48,13 +48,13 @@ fn leaves_host(
     let is_kept = new.spec.host_data().any(|it| it == path);
     let message = format!(
         "{app} may start on another agent, without its data in {path} on {}",
-        before.agent_name(agent)
+        before.agent_label(agent)
     );
     (is_kept && !(stays && after.agents.contains(agent))).then(|| HazardKind::StartsEmpty.of(app, message))
 }
 
 fn leaves_image_data(state: &ClusterState, app: &AppId, agent: &AgentId) -> Option<Hazard> {
-    let (path, host) = (&state.image_data_on(app, agent)?.path, state.agent_name(agent));
+    let (path, host) = (&state.image_data_on(app, agent)?.path, state.agent_label(agent));
     let message =
         format!("{app} would start without its data in {path}, a VOLUME of its image, which stays on {host}");
     Some(HazardKind::StartsEmpty.of(app, message))

@@ -5,7 +5,14 @@ use crate::domain::{AttributeValue, Timestamp};
 use crate::testkit::{TestCluster, an_agent, an_app};
 
 /// An agent with this value in a field; without a value it has no such attribute.
-fn agent_with(field: &str, value: Option<&str>) -> AgentInfo {
+fn agent_with(field: &str, value: Option<&str>) -> AgentRow {
+    let mut cluster = TestCluster::default();
+    cluster.record(vec![an_agent("a1").register()]);
+    let row = AgentRow::clone(cluster.state.agents.values().next().unwrap());
+    AgentRow { info: info_with(field, value).into(), ..row }
+}
+
+fn info_with(field: &str, value: Option<&str>) -> AgentInfo {
     let mut info = an_agent("a1").info();
     let Some(value) = value else { return info };
     match field {
@@ -45,7 +52,7 @@ fn check_with_instances(
     let operand = (operand != "-").then_some(operand);
     let mut constraints = constraint_set(field, operator, operand, instances);
     for value in placed.split_whitespace() {
-        constraints.add_instance(&agent_with(field, Some(value)));
+        constraints.add_instance(&info_with(field, Some(value)));
     }
     let agent = agent_with(field, (value != "-").then_some(value));
     assert_eq!(
@@ -192,14 +199,14 @@ fn requires_all_constraints_to_match() {
     let mut agent = agent_with("rackid", Some("r1"));
     assert!(both.allows(&agent));
     let mut placed = both.clone();
-    placed.add_instance(&agent);
+    placed.add_instance(&agent.info);
     assert_eq!(
         placed.violation(&agent).unwrap(),
         r#"["@hostname","UNIQUE"]: @hostname "a1.local" already has 1 instance"#
     );
-    agent.attributes.insert("rackid".into(), AttributeValue::parse("r3"));
+    agent = agent_with("rackid", Some("r3"));
     assert_eq!(both.violation(&agent).unwrap(), r#"["rackid","LIKE","r[12]"]: rackid is "r3""#);
-    agent.attributes.clear();
+    agent = agent_with("rackid", None);
     assert_eq!(both.violation(&agent).unwrap(), r#"["rackid","LIKE","r[12]"]: agent has no rackid"#);
 }
 
@@ -207,7 +214,7 @@ fn requires_all_constraints_to_match() {
 #[track_caller]
 fn check_counted(test_cluster: &TestCluster, app: &crate::testkit::AppBuilder, expected: bool) {
     let app_version = test_cluster.state.current(&app.id()).unwrap();
-    let agent = &test_cluster.state.agents.values().next().unwrap().info;
+    let agent = test_cluster.state.agents.values().next().unwrap();
     assert_eq!(!ConstraintSet::of(&test_cluster.state, app_version).allows(agent), expected);
 }
 
@@ -257,4 +264,54 @@ fn excludes_outdated_instances_from_constraints() {
     check_counted(&test_cluster, &app, true);
     test_cluster.put(&app.clone().cmd("another"));
     check_counted(&test_cluster, &app, false);
+}
+
+fn name_machine(cluster: &mut TestCluster, agent: &str, name: &str) {
+    let report = crate::domain::MachineReport { name: name.to_owned(), ..Default::default() }.into();
+    cluster.record(vec![crate::state::Command::RecordMachine {
+        agent: crate::domain::AgentId::new(agent),
+        report,
+    }]);
+}
+
+#[test]
+fn matches_hostname_by_address_or_name_and_counts_by_address() {
+    let mut cluster = TestCluster::default();
+    for (agent, address, name) in
+        [("a1", "10.0.0.1", "web-1"), ("a2", "10.0.0.2", "test-1"), ("a3", "10.0.0.3", "web-1")]
+    {
+        cluster.record(vec![an_agent(agent).hostname(address).register()]);
+        name_machine(&mut cluster, agent, name);
+    }
+    let rows: Vec<_> = cluster.state.agents.values().collect();
+    for (operator, operand, expected) in [
+        ("LIKE", Some("web-.*"), [true, false, true]),
+        ("IS", Some("test-1"), [false, true, false]),
+        ("CLUSTER", Some("test-1"), [false, true, false]),
+        ("IS", Some("10.0.0.3"), [false, false, true]),
+        ("UNLIKE", Some("test-.*"), [true, false, true]),
+        ("UNLIKE", Some("10.0.0.1"), [false, true, true]),
+        ("UNIQUE", None, [false, true, true]),
+        ("CLUSTER", None, [true, false, false]),
+    ] {
+        let mut constraints = constraint_set("hostname", operator, operand, 3);
+        constraints.add_instance(&rows[0].info);
+        let allowed: Vec<_> = rows.iter().map(|row| constraints.allows(row)).collect();
+        assert_eq!(allowed, expected, "{operator} {operand:?}");
+    }
+    assert_eq!(rows[0].label(), "web-1 (10.0.0.1)");
+}
+
+#[test]
+fn places_a_pending_instance_when_a_machine_gets_its_name() {
+    let mut cluster = TestCluster::default();
+    cluster.record(vec![an_agent("a1").hostname("10.0.0.1").register()]);
+    let app = an_app("/web").constraint("hostname", "LIKE", Some("web-.*"));
+    cluster.put(&app);
+    cluster.settle();
+    let live = |cluster: &TestCluster| cluster.state.instances.values().filter(|row| row.is_live()).count();
+    assert_eq!(live(&cluster), 0);
+    name_machine(&mut cluster, "a1", "web-1");
+    cluster.settle();
+    assert_eq!(live(&cluster), 1);
 }

@@ -115,7 +115,7 @@ pub fn lost_volume_note(state: &ClusterState, lost: &LostVolume, now: Timestamp)
 pub fn staying_note(state: &ClusterState, app: &AppId) -> Option<String> {
     let current = state.current(app)?;
     if let Some((agent, path)) = host_agent_for(state, current).zip(current.spec.written_host_path()) {
-        let host = state.agent_name(agent);
+        let host = state.agent_label(agent);
         return Some(format!(
             "it stays on {host}, where it writes to {path}; to run it elsewhere, copy that directory, and give the app a \
              constraint on the other host name"

@@ -164,7 +164,7 @@ fn failed_run(gate: &Gate<'_>, app: &AppId) -> Option<String> {
 fn avoided_agents(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {
     let failed = state.failed_starts(app);
     let agents = failed.iter().filter(|it| it.is_avoided(now)).filter_map(|it| state.agents.get(&it.agent));
-    let hosts: Vec<&str> = agents.map(|agent| agent.info.hostname.as_str()).collect();
+    let hosts: Vec<String> = agents.map(|agent| agent.label()).collect();
     (!hosts.is_empty() && hosts.len() < state.agents.len())
         .then(|| format!("Other agents are preferred, because starts have failed on {}.", hosts.join(", ")))
 }
@@ -243,12 +243,12 @@ fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
 
 fn relocating_instances(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
     let leaving = live.iter().filter(|row| row.goal == Goal::Running && state.is_leaving(row));
-    let hosts: Vec<&str> = leaving.filter_map(|row| Some(row.task.as_ref()?.hostname.as_str())).collect();
+    let hosts: Vec<String> = leaving.filter_map(|row| Some(state.host_label(row.task.as_ref()?))).collect();
     match hosts.as_slice() {
         [] => None,
         [host] => Some(format!("1 instance is leaving {host}; it runs until its replacement is healthy.")),
         [host, others @ ..] => {
-            let host = if others.iter().all(|other| other == host) { *host } else { "their agents" };
+            let host = if others.iter().all(|other| other == host) { host.as_str() } else { "their agents" };
             let count = hosts.len();
             Some(format!(
                 "{count} instances are leaving {host}; they run until their replacements are healthy."
@@ -339,10 +339,14 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
     let replacement = match state.app_version_of(row)?.spec.unreachable_strategy() {
         _ if task.inactive => "has been requested".to_owned(),
         UnreachableStrategy::Disabled if state.is_resident(row) => {
-            format!("would have no data, so the app waits for {}. {}", task.hostname, wipe_advice(app, task))
+            format!(
+                "would have no data, so the app waits for {}. {}",
+                state.host_label(task),
+                wipe_advice(app, task)
+            )
         }
         _ if state.stays_with_data(row) && !state.is_resident(row) => {
-            format!("would have no data, so the app waits for {}", task.hostname)
+            format!("would have no data, so the app waits for {}", state.host_label(task))
         }
         UnreachableStrategy::Disabled => {
             "is never created, because unreachableStrategy is disabled".to_owned()
@@ -351,7 +355,7 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
         UnreachableStrategy::After { inactive, .. } => format!("is created at {}", since.plus(inactive)),
     };
     let instances = pluralize(count, "instance is", "instances are");
-    let host = &task.hostname;
+    let host = state.host_label(task);
     Some(format!("{instances} unreachable, on {host} since {since}. A replacement {replacement}."))
 }
 
@@ -366,7 +370,7 @@ fn awaiting_volumes(state: &ClusterState, app: &AppId) -> Option<String> {
     Some(format!(
         "{instances} for the agent with its persistent volumes: {} on {}. {}.",
         task.id,
-        task.hostname,
+        state.host_label(task),
         wipe_advice(app, task)
     ))
 }
@@ -383,7 +387,7 @@ fn blocked_tasks(state: &ClusterState, live: &[&InstanceRow]) -> impl Iterator<I
         let needs_containers = state.app_version_of(row)?.spec.image().is_some();
         let runtime = conditions.runtime_unavailable.as_ref().filter(|_| needs_containers);
         let why = conditions.disk_pressure.as_ref().or(runtime)?;
-        Some(format!("{} cannot start on {}: {why}", task.id, task.hostname))
+        Some(format!("{} cannot start on {}: {why}", task.id, state.host_label(task)))
     });
     blocked.take(PLACED_MAX)
 }

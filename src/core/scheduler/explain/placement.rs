@@ -32,7 +32,7 @@ pub struct PlacedTask {
 
 impl AgentScore {
     fn of(agent: &AgentRow, instances_on_agent: u32, load: u64, scorer: Option<&mut Scorer>) -> Self {
-        let components = scorer.map(|scorer| scorer.components(&agent.info, load, instances_on_agent));
+        let components = scorer.map(|scorer| scorer.components(agent, load, instances_on_agent));
         Self { agent: Arc::clone(&agent.info), instances_on_agent, load, components }
     }
 
@@ -85,7 +85,7 @@ pub(super) fn next_agent(
         let penalty = avoided.penalty(&agent.info.id, instances);
         match &mut scorer {
             Some(scorer) => {
-                let key = scorer.score_key_of(&agent.info);
+                let key = scorer.score_key_of(agent);
                 let points = scorer.agent_points(&key, load, instances) + scorer.spread_points(&key);
                 ([penalty, 0, 0], Reverse(points), Reverse(tie_breaker.into()))
             }

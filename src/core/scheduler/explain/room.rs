@@ -17,13 +17,17 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, held: &HeldRoom, is_stuck
     let stopped = stopped.into_iter().take(PLACED_MAX).map(|((owner, other), count)| {
         let (instances, were) =
             (pluralize(count, "instance", "instances"), if count == 1 { "was" } else { "were" });
+        // A state with a scope has no apps of other scopes, and must not name them.
+        if state.version_to_launch(other).is_none() {
+            return format!("{instances} of {owner} {were} stopped for a higher priority.");
+        }
         format!("{instances} of {owner} {were} stopped for {other}, which has a higher priority.")
     });
     let (mut own, mut foreign) = (Vec::new(), false);
     for (agent, holds) in &held.by_agent {
         let holds = || holds.iter().filter(|hold| hold.resources != Resources::default());
         if holds().any(|hold| hold.app == *app) && own.len() < PLACED_MAX {
-            own.push(state.agent_name(agent));
+            own.push(state.agent_label(agent));
         }
         foreign |= holds().any(|hold| hold.app != *app);
     }

@@ -24,10 +24,13 @@ pub fn successor_obstacle(state: &ClusterState, row: &InstanceRow, new: &AppVers
     let (none, held) = (IneligibleAgents::new(), HeldRoom::of(state, state.now));
     let unmet = AgentCheck::new(state, new, &requirements, &none, Some(task), &held).unmet(agent);
     // Those of an instance with volumes were checked when it got them.
-    let violation = requirements.constraints.violation(&agent.info).filter(|_| !row.has_volumes);
+    let violation = requirements.constraints.violation(agent).filter(|_| !row.has_volumes);
     let why = unmet.first().map(UnmetRequirement::message);
     let why = why.or(violation.map(|violation| format!("cannot satisfy a constraint ({violation})")))?;
-    Some(format!("the old version keeps running, since {}, which has its data, {why}", task.hostname))
+    Some(format!(
+        "the old version keeps running, since {}, which has its data, {why}",
+        state.host_label(task)
+    ))
 }
 
 /// The [`successor_obstacle`] of an instance that an upgrade is about to stop.

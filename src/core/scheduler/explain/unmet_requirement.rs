@@ -150,7 +150,7 @@ impl<'a> AgentCheck<'a> {
         let problem = info.projects.problem.as_ref().filter(|_| needed.project_network);
         unmet.extend(problem.cloned().map(UnmetRequirement::NoProjectNetwork));
         for (position, constraint) in self.constraints.iter().enumerate() {
-            let violation = constraint.violation(info);
+            let violation = constraint.violation(agent);
             unmet.extend(violation.map(|violation| UnmetRequirement::Constraint {
                 position,
                 violation,

@@ -424,6 +424,7 @@ impl Agents {
 
 fn has_same_attributes(old: Option<&AgentRow>, new: Option<&AgentRow>) -> bool {
     match (old, new) {
+        (Some(old), Some(new)) if old.machine_name() != new.machine_name() => false,
         (Some(old), Some(new)) => {
             let (old, new) = (&old.info, &new.info);
             Arc::ptr_eq(old, new) || (old.hostname == new.hostname && old.attributes == new.attributes)

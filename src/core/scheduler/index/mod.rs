@@ -473,7 +473,7 @@ impl PlacementIndex {
         let requirements = &mut demand.requirements;
         while placements.len() < count
             && row.capabilities().includes(requirements.capabilities)
-            && requirements.constraints.allows(&row.info)
+            && requirements.constraints.allows(row)
             && self.agents.get(number).has_room(requirements)
             && let Some(((_, instance), attempt)) = group.pending.pop_first()
         {

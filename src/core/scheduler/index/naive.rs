@@ -103,7 +103,7 @@ fn place_one<'a>(
         let instances = instances_on(&info.id, &|row| rank::is_ranked(state, app_version, row));
         let penalty = avoided.penalty(&info.id, instances);
         if let Some(scorer) = &mut scorer {
-            let score_key = scorer.score_key_of(info);
+            let score_key = scorer.score_key_of(capacity.agent);
             let points = scorer.agent_points(&score_key, load, instances) + scorer.spread_points(&score_key);
             return ([penalty, 0, 0], Reverse(points), Reverse(u32::from(tie_breaker)), &info.id);
         }

@@ -236,8 +236,9 @@ impl Search {
                             if context
                                 .agents
                                 .get(agent)
-                                .info()
-                                .is_some_and(|info| constraints.allows(info)) =>
+                                .row
+                                .as_ref()
+                                .is_some_and(|row| constraints.allows(row)) =>
                         {
                             return Some(agent);
                         }
@@ -300,7 +301,7 @@ impl Search {
                 (bucket, [penalty, 0, 0], i64::from(rank::binpack_score(agent.load(), agent.tie_breaker)))
             }
             Order::Scored(scorer) => {
-                let key = scorer.score_key_of(agent.info()?);
+                let key = scorer.score_key_of(agent.row.as_ref()?);
                 let points = scorer.agent_points(&key, agent.load(), ranked);
                 let values: Box<[u32]> = scorer.spread_values(&key).into();
                 let buckets = &mut self.buckets;

@@ -69,7 +69,10 @@ impl PlacementIndex {
         let mut attributes_changed = false;
         for change in state.agents.changes_since(&old.agents) {
             let as_target = |row: &AgentRow| (row.availability, Arc::as_ptr(&row.info));
-            if change.before.map(|row| as_target(row)) != change.after.map(|row| as_target(row)) {
+            let names = [change.before, change.after].map(|row| row.and_then(|row| row.machine_name()));
+            if change.before.map(|row| as_target(row)) != change.after.map(|row| as_target(row))
+                || names.first() != names.last()
+            {
                 self.definitions.record_changed_agents();
             }
             let known_agents = self.agents.len();

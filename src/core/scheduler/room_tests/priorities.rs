@@ -91,7 +91,7 @@ fn holds_what_becomes_free_while_the_others_still_stop() {
     for id in live(&cluster, "/batch") {
         assert_eq!(cluster.schedule(), 0, "neither another stop nor a placement");
         let reason = cluster.row(&id).task.as_ref().unwrap().stop.clone();
-        assert_eq!(reason.as_deref(), Some("stopped for /urgent, which has priority 10"));
+        assert_eq!(reason.as_deref(), Some("its room is needed for priority 10"));
         cluster.report_state(&id, TaskState::Killed);
     }
     cluster.settle();
@@ -180,4 +180,25 @@ fn refuses_a_decision_whose_assumptions_no_longer_hold() {
         assert!(matches!(applied.refusal(), Some(Refusal::RoomStale(_))));
         assert_eq!(stopped(&cluster), [""; 0]);
     }
+}
+
+#[test]
+fn names_no_app_of_another_scope() {
+    let mut cluster = cluster_of(&[2.0]);
+    run(&mut cluster, &[app("/data/batch", 2, 1.0), app("/shop/urgent", 1, 1.0).priority(10)]);
+    assert!(notes(&cluster, "/data/batch").concat().contains("stopped for /shop/urgent"));
+    let scope = crate::domain::Scope::parse("/data").unwrap();
+    let view = crate::state::ScopedState::new(scope.clone()).update(Arc::new(cluster.state.clone()));
+    let id = AppId::parse("/data/batch").unwrap();
+    let notes = explain(&view, &id, &IneligibleAgents::new(), cluster.now(), Strategy::Spread)
+        .unwrap()
+        .notes
+        .concat();
+    assert!(notes.contains("stopped for a higher priority") && !notes.contains("/shop"), "{notes}");
+    let events: Vec<_> = cluster.state.history.after(Default::default()).map(|past| past.event).collect();
+    let names_it = |event: &crate::state::Event| format!("{event:?}").contains("StoppedFor");
+    assert!(events.iter().any(|event| names_it(event)));
+    assert!(
+        !events.iter().filter_map(|event| event.within(&scope, &cluster.state)).any(|event| names_it(&event))
+    );
 }

@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 pub(super) use self::rollouts::begin_step;
 use crate::domain::{Level, Timestamp};
+use crate::state::cluster_state::DerivedIndex;
 use crate::state::event::{AgentChange, AgentEvent, InstanceChange, InstanceEvent, TaskLocation};
 use crate::state::{
     AgentRow, ClusterState, Command, Event, InstanceRow, KvResult, LogEntry, Refusal, RequestKey, RequestRow,
@@ -309,7 +310,11 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::RecordMachine { agent, report } => {
             if let Some(row) = state.agents.get_mut(agent) {
-                row.machine = Some(Arc::clone(report));
+                let known = row.machine.replace(Arc::clone(report));
+                // Constraints match the name.
+                if known.is_none_or(|known| known.name != report.name) {
+                    state.agents_changed_at = DerivedIndex(state.index);
+                }
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{Recorder, tasks};
 use crate::domain::{AgentId, AppId, InstanceId, Level, Owner, TaskId, Timestamp};
+use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, InstanceRow, MakeRoom, Refusal, TaskRow, VacatedRoom};
 
 pub(super) fn make_room(state: &mut ClusterState, change: &MakeRoom, record: &mut Recorder) {
@@ -27,10 +28,13 @@ pub(super) fn make_room(state: &mut ClusterState, change: &MakeRoom, record: &mu
         return record.refuse(Refusal::RoomStale(app.clone()));
     }
     state.rooms.awaited.insert(app.clone(), room.clone());
+    tasks::stop(state, stop, &format!("its room is needed for priority {priority}"), record);
     for (instance, _) in stop.iter().filter_map(TaskId::parts) {
+        if let Some(row) = state.instances.get(&instance) {
+            record.instance_event(row, InstanceChange::StoppedFor { app: app.clone() });
+        }
         state.rooms.stopped_for.insert(instance, app.clone());
     }
-    tasks::stop(state, stop, &format!("stopped for {app}, which has priority {priority}"), record);
 }
 
 /// Call this once the instance of an ended task is pending or removed.

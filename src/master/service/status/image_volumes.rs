@@ -21,8 +21,13 @@ pub(super) fn problems(state: &ClusterState, whole_state: &ClusterState) -> Vec<
                 problems.insert((code, app), Problem::new(code, Subject::App(app.to_owned()), message));
             } else if let Some(message) = of_agent(volume, status) {
                 let code = ProblemCode::ImageVolumeUnused;
-                problems
-                    .insert((code, host.as_str()), Problem::new(code, Subject::Agent(host.clone()), message));
+                problems.insert(
+                    (code, host.as_str()),
+                    Problem {
+                        agent_id: Some(id.to_string()),
+                        ..Problem::new(code, Subject::Agent(host.clone()), message)
+                    },
+                );
             }
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn problems(state: &ClusterState) -> Vec<Problem> {
     let mut kept: Vec<&VolumeRow> = state.volumes.values().map(|row| &**row).filter(is_kept).collect();
     kept.sort_by_key(|row| Reverse(row.bytes()));
     let problem = |row: &VolumeRow| {
-        let (name, host) = (row.instance.short(), state.agent_name(&row.agent));
+        let (name, host) = (row.instance.short(), state.agent_label(&row.agent));
         let message = format!(
             "its deleted volume {name} on {host} ({}) has no backup, so it stays; 'platformd volumes purge {name}' deletes it",
             format_size(row.bytes())

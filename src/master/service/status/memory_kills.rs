@@ -27,7 +27,11 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
         }
     }
     let problem = |task: &FailedTask| {
-        let message = format!("an instance on {} ran out of memory: {}", task.hostname, task.message);
+        let message = format!(
+            "an instance on {} ran out of memory: {}",
+            state.label_or(&task.agent, &task.hostname),
+            task.message
+        );
         let problem = Problem::new(ProblemCode::AppOutOfMemory, Subject::App(task.app.to_string()), message);
         Problem { since: Some(task.at.to_string()), ..problem }
     };

@@ -35,7 +35,7 @@ use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::CpusAndMemory;
 use platformd_core::domain::machine_usage::MachineUsage;
-use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp};
+use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp, name_for_address};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::planner::unready_reason;
 use platformd_core::policy::gate::Gate;
@@ -158,6 +158,11 @@ fn status(
     status.problems.extend(notices::agents_failing_starts(state, now));
     status.problems.extend(other_problems(state, facts, local_time));
     status.problems.extend(notices::apps_on_one_host(state, ineligible_agents, facts.strategy, now));
+    for problem in &mut status.problems {
+        let agent = problem.agent_id.as_deref().and_then(|id| state.agents.get(&AgentId::new(id)));
+        let name = agent.and_then(|row| name_for_address(row.machine_name(), &row.info.hostname));
+        problem.machine = name.map(str::to_owned);
+    }
     (status, left_out)
 }
 
@@ -259,7 +264,8 @@ fn app_problem(
         gate.may_change(app).describe(state, app).map(|text| format!("it {text}")),
         explanation.why_no_agent_fits().filter(|_| pending > 0),
         health.failure.map(|it| {
-            format!("last failure {} s ago on {}: {}", now.since(it.at).as_secs(), it.hostname, it.message)
+            let host = state.label_or(&it.agent, &it.hostname);
+            format!("last failure {} s ago on {host}: {}", now.since(it.at).as_secs(), it.message)
         }),
     ];
     let cause = causes.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));

@@ -1,7 +1,7 @@
 // Machines: how full they are, what is wrong with them, and which ones the cluster could lose.
 
 import { addAgentCommand, apiButton, sortHeader } from '../controls.js';
-import { formatMemory, formatNumber, plural } from '../format.js';
+import { formatMemory, formatNumber, nameOfAgent, plural } from '../format.js';
 import { html } from '../html.js';
 import { machineSummary } from '../machines.js';
 import { linkToAgent } from '../router.js';
@@ -61,7 +61,7 @@ export const agentsView = {
 </p>
       <table class="agents"><thead><tr>${head('name', 'Agent')}${head('', 'State')}<th scope="col" class="wide roomy">Attributes</th>${head('cpus', 'CPU')}${head('mem', 'Memory', 'wide')}${head('instances', 'Instances', 'number')}${!scope() && head('lost', 'If it were lost', 'wide')}</tr></thead>
         <tbody>${all.slice(0, 200).map((agent) => html`<tr key="${agent.id}">
-          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${agent.hostname}</a>${machineOf(agent) && html` <span class="soft">${machineOf(agent)}</span>`}</th>
+          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${nameOfAgent(agent)}</a>${machineOf(agent) && html` <span class="soft">${nameOfAgent(agent) === agent.hostname ? machineOf(agent) : agent.hostname}</span>`}</th>
           <td>${agentState(agent).label} ${machineSummary(cluster.machines.get(agent.id))}</td><td class="wide roomy soft">${attributesOf(agent)}</td>
           <td>${useBar(agent, 'cpus', cpus)}</td><td class="wide">${useBar(agent, 'mem', formatMemory)}</td>
           <td class="number">${count.get(agent.id) ?? 0}</td>${!scope() && html`<td class="wide">${describeLoss(agent, critical, resilience?.checked === resilience?.agents)}</td>`}</tr>`)}</tbody></table>

@@ -5,7 +5,7 @@ import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autosc
 import { styledLines } from '../colours.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
-import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, plural, shortId, versionLabel } from '../format.js';
+import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOfAgent, plural, shortId, versionLabel } from '../format.js';
 import { describeResources } from '../resources.js';
 import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
@@ -99,12 +99,12 @@ function vitals({ usage, history }) {
 
 // ---- instances ---------------------------------------------------------------------------------------------------
 
-const instanceRow = (app, task, version, usage) => {
+const instanceRow = (app, task, version, usage, agent) => {
   const state = taskState(task), cause = task.healthCheckResults?.find((it) => !it.alive)?.lastFailureCause, [port] = (state !== 'finished' && task.ports) || [];
   return html`<tr key="${task.id}">
     <th scope="row"><a class="cover mono" data-row href="${linkToApp(app.id, { tab: 'logs', tasks: task.id })}">${icon(state, nameOfState(state))}${shortId(task.id)}</a></th>
     <td class="${state === 'unhealthy' && 'problem'}">${nameOfState(state)}${cause && html`<span class="soft">, ${cause}</span>`}</td>
-    <td><a class="above" href="${linkToAgent(task.slaveId)}">${task.host}</a></td>
+    <td><a class="above" href="${linkToAgent(task.slaveId)}">${agent ? nameOfAgent(agent) : task.host}</a></td>
     <td class="mono wide">${port ? html`<a class="above" href="http://${task.host}:${port}" target="_blank" rel="noreferrer">${task.host}:${port}</a>` : '–'}</td>
     <td class="wide">${versionLabel(version)}</td>
     <td class="wide number">${usage ? formatNumber(usage.used.cpus, 2) : '–'}</td>
@@ -119,7 +119,7 @@ const NOTED_PROBLEMS = ['app_errors', 'upgrade_errors', 'app_on_one_host', 'app_
 const ROWS = 200;
 
 const instancesTab = {
-  render({ data }, app) {
+  render({ data, cluster }, app) {
     const { tasks, versions, explanation, output } = data;
     const usages = new Map(data.usage?.instances.map((it) => [it.name, it]));
     const sorted = [...tasks].sort((a, b) => ORDER.indexOf(taskState(a)) - ORDER.indexOf(taskState(b)) || (b.version ?? '').localeCompare(a.version ?? '') || a.id.localeCompare(b.id));
@@ -133,7 +133,7 @@ const instancesTab = {
       ${data.autoscaling && autoscalingPanel(data.autoscaling)}
       ${!app.deployment && explanation?.notes.map((note) => html`<p class="note" key="${note}">${icon('warning')}${capitalize(note).replace(/\.?$/, '.')}</p>`)}
       ${tasks.length ? html`<table key="instances">${tableHead('Instance', 'State', 'Agent', ['Address', 'wide'], ['Version', 'wide'], ['CPU', 'wide number'], ['Memory', 'wide number'], ['Started', 'wide'], '')}
-        <tbody>${sorted.slice(0, ROWS).map((task) => instanceRow(app, task, versions.find((it) => it.version === task.version), usages.get(task.id)))}</tbody></table>
+        <tbody>${sorted.slice(0, ROWS).map((task) => instanceRow(app, task, versions.find((it) => it.version === task.version), usages.get(task.id), cluster.agents.get(task.slaveId)))}</tbody></table>
         ${sorted.length > ROWS && html`<p class="lede">${plural(sorted.length - ROWS, 'more instance')}.</p>`}`
       : app.instances === 0 && html`<div class="empty"><h2>Scaled to 0</h2><p>The configuration is kept. Scale it up to run it again.</p></div>`}`;
   },

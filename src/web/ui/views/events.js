@@ -17,12 +17,12 @@ const SHAPES_BY_TYPE = {
 /** The usual steps in the life of instances would hide the rest. */
 const addressFor = (kind) => `/v1/events?limit=200&kind=${kind || Object.keys(KINDS).filter((it) => it !== 'instance')}`;
 
-function subjectOf({ appId, apps, agentId, host, jobId, member }) {
+function subjectOf({ appId, apps, agentId, host, machine, jobId, member }) {
   if (appId) return [appId, isFramework(appId) ? linkTo('frameworks') : linkToApp(appId)];
   if (jobId) return [`Job ${jobId}`, linkTo('jobs', jobId)];
   if (apps?.length === 0) return ['The', linkTo('apps')];
   if (apps) return [`${apps.length} apps`, linkTo('apps')];
-  return agentId ? [host, linkToAgent(agentId)] : [member ?? 'The cluster', linkTo('cluster')];
+  return agentId ? [machine ?? host, linkToAgent(agentId)] : [member ?? 'The cluster', linkTo('cluster')];
 }
 
 /** Markup of one event as a sentence. */

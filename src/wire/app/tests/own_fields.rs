@@ -39,6 +39,7 @@ fn check_refused(path: &str, value: Value, reason: &str) {
 fn refuses_invalid_values() {
     check_refused("/completion", json!(1), "expected a string");
     check_refused("/completion", json!("manual"), "expected one of 'allowed', 'required'");
+    check_refused("/priority", json!("high"), "expected a number");
     check_refused("/backup", json!(true), "expected an object");
     check_refused("/upgradeStrategy/canary/minRequests", json!(0), "is too small");
     check_refused("/upgradeStrategy/keepImage", json!("yes"), "expected true or false");

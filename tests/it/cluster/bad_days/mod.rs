@@ -1,5 +1,6 @@
-//! Disks that are full, slow, hung or damaged, an engine that hangs, and machines that restart without any master.
+//! Disks that are full, slow, hung or damaged, an engine that hangs, a full cluster, and machines that restart without any master.
 
+mod full;
 mod logs;
 mod reboot;
 mod stalls;
