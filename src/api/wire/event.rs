@@ -268,7 +268,11 @@ fn app(event: &AppEvent, state: &ClusterState) -> EventParts {
         AppEventKind::Scaled { from, to } => {
             map.insert("from".to_owned(), json!(from));
             map.insert("to".to_owned(), json!(to));
-            ("app_scaled", format!("was scaled from {from} to {to} instances{by}"))
+            // A change that replaces no instance, such as that of a priority, is recorded as scaling.
+            let is_other = from == to
+                && versions(event, state).is_some_and(|(old, new)| !changed_fields(old, new).is_empty());
+            let scaled = format!("was scaled from {from} to {to} instances{by}");
+            ("app_scaled", if is_other { update_message(event, state) } else { scaled })
         }
         AppEventKind::Autoscaled { from, to, cause } => {
             map.extend([("from".to_owned(), json!(from)), ("to".to_owned(), json!(to))]);

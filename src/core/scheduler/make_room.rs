@@ -155,7 +155,8 @@ impl<'a> Pass<'a> {
         self.roles.allows_after(app, &requirements.size(), of_runs)
     }
 
-    /// Adds up to `count` agents to `change`, each time the one on which the fewest tasks are in the way.
+    /// Adds up to `count` agents to `change`, each time the one on which the fewest tasks are in the way. Among those
+    /// with equally low priorities, the app is spread.
     fn choose(&mut self, requirements: &mut Requirements, count: usize, means: Means, change: &mut MakeRoom) {
         if count == 0 {
             return;
@@ -164,6 +165,7 @@ impl<'a> Pass<'a> {
         for agent in self.state.rooms.awaited.get(&change.app).iter().flat_map(|room| &room.agents) {
             *awaited.entry(agent).or_default() += 1;
         }
+        let mut chosen: BTreeMap<usize, usize> = BTreeMap::new();
         // A choice makes other agents worse, so each one is rated again when it comes up.
         let mut best: BinaryHeap<_> = (0..self.sites.len()).map(|at| Reverse((None, at))).collect();
         while change.room.agents.len() < count
@@ -185,7 +187,9 @@ impl<'a> Pass<'a> {
             // A change of the agent would give away what has become free there.
             let is_new = awaited.get(&agent.id).is_none_or(|count| *count == 0);
             let stops = if means == Means::Stop { tasks.len() } else { 0 };
-            let cost = Some((stops, is_new, tasks.len(), site.harm(&tasks)));
+            let (priority, youth) = site.harm(&tasks).unzip();
+            let own = site.instances_of(&change.app) + chosen.get(&at).unwrap_or(&0);
+            let cost = Some((stops, is_new, tasks.len(), priority, own, youth));
             best.push(Reverse((cost, at)));
             if cost != known_cost {
                 continue;
@@ -193,6 +197,7 @@ impl<'a> Pass<'a> {
             site.promise(requirements, &tasks, means, &mut self.serving);
             awaited.entry(&agent.id).and_modify(|count| *count = count.saturating_sub(1));
             requirements.add_instance(site.capacity.agent);
+            *chosen.entry(at).or_default() += 1;
             change.room.agents.push(agent.id.clone());
         }
         let mut stopped_apps = BTreeSet::new();

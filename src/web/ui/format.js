@@ -67,9 +67,3 @@ export const versionLabel = (app) => {
 /** The image of an app, or its command. */
 export const contentOf = (app) => app.containers?.map(({ name, image }) => image?.id ?? name).join(', ')
   ?? app.container?.docker?.image ?? app.cmd ?? (app.args ?? []).join(' ');
-
-/**
- * The name of an agent's machine if others reach it by an address, and else its host name.
- * @param {{ hostname: string, machine?: string | null }} agent
- */
-export const nameOfAgent = ({ hostname, machine }) => (machine && /^(?!127\.|::1$)([\d.]+|.*:.*)$/.test(hostname) ? machine : hostname);

@@ -134,7 +134,7 @@ function drawNavigation() {
 const userBadge = ({ name, role, scope: path, kind }) => kind !== 'anonymous' && html`<div class="user" aria-label="User">
   <p><b title="${name}">${name}</b><span>${role}${path && ` of ${path}`}</span></p>${session.authorization && html`<button class="quiet" data-do="logOut">Log out</button>`}</div>`;
 
-// ---- clicks ----------------------------------------------------------------------------------------------------
+// ---- clicks
 
 const general = {
   search: () => openPalette(cluster, SECTIONS),
@@ -168,7 +168,7 @@ document.addEventListener('input', (event) => {
 
 nav.addEventListener('change', (event) => switchDatacenter(event.target.value));
 
-// ---- keyboard --------------------------------------------------------------------------------------------------
+// ---- keyboard
 
 let prefix = '';
 document.addEventListener('keydown', (event) => {

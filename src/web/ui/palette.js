@@ -1,7 +1,6 @@
 // Search everything: "/" or Ctrl+K.
 
 import { showDialog } from './dialog.js';
-import { nameOfAgent } from './format.js';
 import { html } from './html.js';
 import { goTo, linkTo, linkToAgent, linkToApp, linkToGroup } from './router.js';
 import { may } from './session.js';
@@ -13,7 +12,7 @@ const dialog = document.getElementById('dialog');
 const entriesOf = (cluster, sections) => [
   ...[...cluster.apps.values()].map((app) => ({ name: app.project ? `${app.project}/${app.name}` : app.id, note: APP_STATES[app.state].label, shape: APP_STATES[app.state].shape, link: linkToApp(app.id) })),
   ...[...new Set([...cluster.apps.values()].map((app) => app.project))].filter(Boolean).map((name) => ({ name, note: 'Project', shape: 'folder', link: linkToGroup(name) })),
-  ...[...cluster.agents.values()].map((agent) => ({ name: nameOfAgent(agent), note: `Agent, ${agentState(agent).label.toLowerCase()}`, shape: agentState(agent).shape, link: linkToAgent(agent.id) })),
+  ...[...cluster.agents.values()].map((agent) => ({ name: agent.name, note: `Agent, ${agentState(agent).label.toLowerCase()}`, shape: agentState(agent).shape, link: linkToAgent(agent.id) })),
   ...sections.map(([page, name]) => ({ name, note: 'Page', shape: page, link: linkTo(page) })),
   { name: 'API', note: 'Reference', shape: 'events', link: linkTo('api') },
   { name: 'Documentation', note: 'All pages', shape: 'events', link: 'docs/' },

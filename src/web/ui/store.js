@@ -14,6 +14,9 @@ const CHECK_EVERY_MS = 10_000;
 const POLL_EVERY_MS = 2000;
 const RECONNECT_EVERY_MS = 3000;
 
+/** A machine's name says more than its address. */
+const named = (it) => ({ ...it, name: (/^(?!127\.|::1$)([\d.]+$|.*:)/.test(it.hostname) && it.machine) || it.hostname });
+
 export const cluster = {
   isLoaded: false, error: null,
   apps: new Map(), agents: new Map(), placements: [], members: [], term: 0,
@@ -72,7 +75,7 @@ async function load() {
     apps: new Map([...apps.apps].sort((a, b) => (a.id < b.id ? -1 : 1)).map((app) =>
       [app.id, summarizeApp(app, { placed: countsOf.get(app.id), queued: queued.get(app.id), deployment: deploying.get(app.id), failed: failed.get(app.id),
         problems: problemsOf.get(app.id), summary: summaryOf.get(app.id) })])),
-    agents: byKey(agents.agents.sort((a, b) => a.hostname.localeCompare(b.hostname, 'en', { numeric: true })), 'id'),
+    agents: byKey(agents.agents.map(named).sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true })), 'id'),
   });
   shown = placed;
   return true;

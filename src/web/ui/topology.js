@@ -3,7 +3,7 @@
 // A canvas, because 10,000 elements that change every second are too slow. The Agents page holds the same facts as a
 // table for screen readers.
 
-import { formatMemory, formatNumber, formatPercent, nameOfAgent } from './format.js';
+import { formatMemory, formatNumber, formatPercent } from './format.js';
 import { describeResources } from './resources.js';
 import { agentState, isAvailable, nameOfState } from './status.js';
 
@@ -139,7 +139,7 @@ export function draw(canvas, map, { hovered, app }) {
     }
     if (!map.hasTileLabels) continue;
     pen.fillStyle = colour.text;
-    pen.fillText(nameOfAgent(tile.agent), tile.x, tile.y - 6);
+    pen.fillText(tile.agent.name, tile.x, tile.y - 6);
     const note = state.rank === 4 ? formatPercent(tile.agent.used.cpus / tile.agent.totals.cpus) : state.label.toLowerCase();
     pen.fillStyle = state.rank === 4 ? colour.soft : colour.text;
     pen.textAlign = 'right';
@@ -184,9 +184,9 @@ export function findAt(map, x, y) {
 
 /** Two short lines for the pointer. */
 export function describe({ tile, block }, cluster) {
-  const { used, totals } = tile.agent, hostname = nameOfAgent(tile.agent), app = block && cluster.apps.get(block.app);
-  if (block && !app) return { title: block.app, state: nameOfState(block.state), detail: `a task of a job or a framework on ${hostname}` };
-  if (app) return { title: app.id, state: nameOfState(block.state), detail: `${describeResources(app)} on ${hostname}` };
-  return { title: hostname, state: agentState(tile.agent).label.toLowerCase(),
+  const { name, used, totals } = tile.agent, app = block && cluster.apps.get(block.app);
+  if (block && !app) return { title: block.app, state: nameOfState(block.state), detail: `a task of a job or a framework on ${name}` };
+  if (app) return { title: app.id, state: nameOfState(block.state), detail: `${describeResources(app)} on ${name}` };
+  return { title: name, state: agentState(tile.agent).label.toLowerCase(),
     detail: `${formatNumber(used.cpus)} of ${totals.cpus} CPUs and ${formatMemory(used.mem)} of ${formatMemory(totals.mem)} booked, ${tile.blocks.length} instances` };
 }

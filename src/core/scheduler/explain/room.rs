@@ -34,5 +34,29 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, held: &HeldRoom, is_stuck
     let own = (!own.is_empty()).then(|| format!("Room is held for it on {}.", own.join(", ")));
     let foreign = (foreign && is_stuck)
         .then(|| "Some resources do not count as free, since they are held for other instances.".to_owned());
-    stopped.chain(own).chain(foreign).collect()
+    let spared = is_stuck.then(|| spared_note(state, app)).flatten();
+    stopped.chain(own).chain(foreign).chain(spared).collect()
+}
+
+/// Why an app waits although others have a lower priority.
+fn spared_note(state: &ClusterState, app: &AppId) -> Option<String> {
+    let priority = state.priority_of(app);
+    if state.rooms.awaited.contains(app) {
+        return None;
+    }
+    let is_replacing = state
+        .app_instances(app)
+        .any(|row| row.is_live() && (state.is_outdated(row) || state.is_leaving(row)));
+    let note = if is_replacing {
+        let has_lower =
+            priority > 0 || state.apps.values().any(|other| state.priority_of(&other.id) < priority);
+        has_lower.then_some(
+            "An upgrade or a drain stops no lower priority for its extra instances. Scale such work down meanwhile.",
+        )
+    } else {
+        (priority > 0).then_some(
+            "Lower priorities are stopped only if it then fits, and never one with data or the last instance that serves a port.",
+        )
+    };
+    note.map(str::to_owned)
 }

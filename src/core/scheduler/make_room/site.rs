@@ -174,6 +174,10 @@ impl<'a> Site<'a> {
         ending.fold(free, |sum, tenant| sum.plus(&tenant.gain(requirements)))
     }
 
+    pub(super) fn instances_of(&self, app: &AppId) -> usize {
+        self.tenants.iter().filter(|tenant| tenant.row.app == *app && !tenant.is_leaving).count()
+    }
+
     /// Orders equally many tasks: the lowest priority first, and then the youngest, which lose the least work.
     pub(super) fn harm(&self, tasks: &[usize]) -> Option<(i32, Reverse<Timestamp>)> {
         let tenants = tasks.iter().filter_map(|at| self.tenants.get(*at));

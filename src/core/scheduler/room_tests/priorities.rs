@@ -202,3 +202,27 @@ fn names_no_app_of_another_scope() {
         !events.iter().filter_map(|event| event.within(&scope, &cluster.state)).any(|event| names_it(&event))
     );
 }
+
+#[test]
+fn spreads_the_app_that_stops_others() {
+    let mut cluster = cluster_of(&[4.0, 4.0, 4.0]);
+    run(&mut cluster, &[app("/batch", 12, 1.0)]);
+    for each in [1, 2] {
+        run(&mut cluster, &[urgent(3 * each, 1.0)]);
+        for agent in ["a1", "a2", "a3"].map(AgentId::new) {
+            let own = cluster
+                .state
+                .app_instances(&urgent(0, 1.0).id())
+                .filter(|row| row.task.as_ref().is_some_and(|task| task.agent == agent))
+                .count();
+            assert_eq!(own, each as usize, "{agent}");
+        }
+    }
+}
+
+#[test]
+fn says_that_an_upgrade_stops_no_lower_priority() {
+    let mut cluster = cluster_of(&[2.0]);
+    run(&mut cluster, &[urgent(1, 1.0), app("/batch", 1, 1.0), urgent(1, 0.9)]);
+    assert!(notes(&cluster, "/urgent").concat().contains("An upgrade or a drain stops no lower priority"));
+}

@@ -2,7 +2,7 @@
 
 import { describeMoves, whatIf } from '../actions.js';
 import { apiButton, tableHead } from '../controls.js';
-import { formatAgo, formatDuration, formatMemory, formatNumber, nameOfAgent, plural, secondsSince } from '../format.js';
+import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
 import { cpusOrDash, memoryOrDash, reservedCpus } from '../resources.js';
 import { html } from '../html.js';
 import { machineFacts } from '../machines.js';
@@ -15,7 +15,7 @@ import { useBar } from './agents.js';
 const CHECK_EVERY_MS = 10_000;
 
 export const agentView = {
-  title: ({ cluster, route }) => nameOfAgent(cluster.agents.get(route.rest) ?? { hostname: route.rest }),
+  title: ({ cluster, route }) => cluster.agents.get(route.rest)?.name ?? route.rest,
   requests: () => ['/v1/agents', '/v1/instances'],
 
   async load({ route, data }) {
@@ -37,8 +37,8 @@ export const agentView = {
     }
     return html`
       <p class="crumbs"><a href="#/agents">Agents</a> /</p>
-      <header class="page app"><h1>${nameOfAgent(agent)}</h1><span class="status">${icon(state.shape)}${state.label}</span>${apiButton}
-        ${may('admin') && (agent.drain ? html`<button class="primary" data-do="activate" data-agent="${agent.id}" data-name="${nameOfAgent(agent)}">Activate</button>` : html`<button data-do="drain" data-agent="${agent.id}" data-name="${nameOfAgent(agent)}">Drain</button>`)}</header>
+      <header class="page app"><h1>${agent.name}</h1><span class="status">${icon(state.shape)}${state.label}</span>${apiButton}
+        ${may('admin') && (agent.drain ? html`<button class="primary" data-do="activate" data-agent="${agent.id}" data-name="${agent.name}">Activate</button>` : html`<button data-do="drain" data-agent="${agent.id}" data-name="${agent.name}">Drain</button>`)}</header>
       <dl class="facts">
         <div><dt>CPUs</dt><dd>${useBar(agent, 'cpus', (value) => formatNumber(value))}</dd></div>
         <div><dt>Memory</dt><dd>${useBar(agent, 'mem', formatMemory)}</dd></div>

@@ -1,7 +1,7 @@
 // Machines: how full they are, what is wrong with them, and which ones the cluster could lose.
 
 import { addAgentCommand, apiButton, sortHeader } from '../controls.js';
-import { formatMemory, formatNumber, nameOfAgent, plural } from '../format.js';
+import { formatMemory, formatNumber, plural } from '../format.js';
 import { html } from '../html.js';
 import { machineSummary } from '../machines.js';
 import { linkToAgent } from '../router.js';
@@ -16,11 +16,6 @@ export function useBar(agent, resource, format) {
 
 const cpus = (value) => formatNumber(value);
 export const attributesOf = (agent) => Object.entries(agent.attributes).map((it) => it.join(':')).join(' ');
-/**
- * The name of a machine that others know by another name or by its address.
- * @param {{ hostname: string, machine?: string | null }} agent
- */
-const machineOf = ({ hostname, machine }) => (machine && machine !== hostname ? machine : '');
 
 function describeResilience(resilience) {
   if (!resilience) return '';
@@ -50,8 +45,8 @@ export const agentsView = {
       mem: (agent) => -agent.used.mem / agent.totals.mem, instances: (agent) => -(count.get(agent.id) ?? 0), lost: (agent) => (critical.has(agent.id) ? 0 : 1),
     };
     const sort = route.query.get('sort') ?? '', search = (route.query.get('q') ?? '').toLowerCase(), by = sorts[sort] ?? sorts[''];
-    const all = [...cluster.agents.values()].filter((agent) => `${agent.hostname} ${machineOf(agent)} ${attributesOf(agent)}`.toLowerCase().includes(search))
-      .sort((a, b) => by(a) - by(b) || a.hostname.localeCompare(b.hostname, 'en', { numeric: true }));
+    const all = [...cluster.agents.values()].filter((agent) => `${agent.hostname} ${agent.machine} ${attributesOf(agent)}`.toLowerCase().includes(search))
+      .sort((a, b) => by(a) - by(b));
     const head = (id, label, kind) => sortHeader(id, label, id === sort, kind);
     const up = [...cluster.agents.values()].filter(isAvailable).length;
     return html`
@@ -61,7 +56,7 @@ export const agentsView = {
 </p>
       <table class="agents"><thead><tr>${head('name', 'Agent')}${head('', 'State')}<th scope="col" class="wide roomy">Attributes</th>${head('cpus', 'CPU')}${head('mem', 'Memory', 'wide')}${head('instances', 'Instances', 'number')}${!scope() && head('lost', 'If it were lost', 'wide')}</tr></thead>
         <tbody>${all.slice(0, 200).map((agent) => html`<tr key="${agent.id}">
-          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${nameOfAgent(agent)}</a>${machineOf(agent) && html` <span class="soft">${nameOfAgent(agent) === agent.hostname ? machineOf(agent) : agent.hostname}</span>`}</th>
+          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${agent.name}</a>${agent.name !== agent.hostname && html` <span class="soft">${agent.hostname}</span>`}</th>
           <td>${agentState(agent).label} ${machineSummary(cluster.machines.get(agent.id))}</td><td class="wide roomy soft">${attributesOf(agent)}</td>
           <td>${useBar(agent, 'cpus', cpus)}</td><td class="wide">${useBar(agent, 'mem', formatMemory)}</td>
           <td class="number">${count.get(agent.id) ?? 0}</td>${!scope() && html`<td class="wide">${describeLoss(agent, critical, resilience?.checked === resilience?.agents)}</td>`}</tr>`)}</tbody></table>

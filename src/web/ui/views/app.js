@@ -5,7 +5,7 @@ import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autosc
 import { styledLines } from '../colours.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
-import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOfAgent, plural, shortId, versionLabel } from '../format.js';
+import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, plural, shortId, versionLabel } from '../format.js';
 import { describeResources } from '../resources.js';
 import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
@@ -58,7 +58,7 @@ function failedPanel(app, versions, output) {
     ${failure?.version === to && evidence(failure, output, versions[0], version)}</section>`;
 }
 
-// ---- requests, CPU and memory ------------------------------------------------------------------------------------
+// ---- requests, CPU and memory
 
 const MEASURE_EVERY_MS = 5000;
 /** The page that is measured. */
@@ -97,14 +97,14 @@ function vitals({ usage, history }) {
     ${fact('mem', 'Memory', formatMemory(used.mem), totals.mem ? `of ${formatMemory(totals.mem)}` : 'no limit')}</dl>`;
 }
 
-// ---- instances ---------------------------------------------------------------------------------------------------
+// ---- instances
 
 const instanceRow = (app, task, version, usage, agent) => {
   const state = taskState(task), cause = task.healthCheckResults?.find((it) => !it.alive)?.lastFailureCause, [port] = (state !== 'finished' && task.ports) || [];
   return html`<tr key="${task.id}">
     <th scope="row"><a class="cover mono" data-row href="${linkToApp(app.id, { tab: 'logs', tasks: task.id })}">${icon(state, nameOfState(state))}${shortId(task.id)}</a></th>
     <td class="${state === 'unhealthy' && 'problem'}">${nameOfState(state)}${cause && html`<span class="soft">, ${cause}</span>`}</td>
-    <td><a class="above" href="${linkToAgent(task.slaveId)}">${agent ? nameOfAgent(agent) : task.host}</a></td>
+    <td><a class="above" href="${linkToAgent(task.slaveId)}">${agent?.name ?? task.host}</a></td>
     <td class="mono wide">${port ? html`<a class="above" href="http://${task.host}:${port}" target="_blank" rel="noreferrer">${task.host}:${port}</a>` : '–'}</td>
     <td class="wide">${versionLabel(version)}</td>
     <td class="wide number">${usage ? formatNumber(usage.used.cpus, 2) : '–'}</td>

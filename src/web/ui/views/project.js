@@ -2,7 +2,7 @@
 
 import { get } from '../api.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
-import { contentOf, formatBytes, formatDayAndTime, nameOfAgent, plural } from '../format.js';
+import { contentOf, formatBytes, formatDayAndTime, plural } from '../format.js';
 import { followPointer, graphs, loadHistory } from '../graphs.js';
 import { html } from '../html.js';
 import { machineFacts } from '../machines.js';
@@ -46,7 +46,7 @@ function servicesTab({ cluster, data: { project, volume, events, jobs, backups, 
     ${events.length > 0 && html`<section class="more"><h2>Latest failures</h2><ul class="recent">${events.map((/** @type {Json} */ it) => html`<li><time>${formatDayAndTime(it.timestamp)}</time><p class="breaks">${sentenceOf(it)}</p>${it.taskId && html`<button data-do="showOutput" data-task="${it.taskId}">Output</button>`}</li>`)}</ul></section>`}
     ${jobs.length > 0 && html`<section class="more"><h2>Jobs</h2>${jobsTable(jobs, null)}</section>`}
     ${volume && html`<section class="more"><h2>Volume</h2><dl class="facts"><div><dt>Size</dt><dd>${volume.measuredBytes >= 0 ? formatBytes(volume.measuredBytes) : '–'}</dd></div>
-      <div><dt>Last backup</dt><dd>${lastBackup(volume)}</dd></div><div><dt>Machine</dt><dd>${nameOfAgent(cluster.agents.get(volume.agent) ?? volume)}</dd></div>${machineFacts(cluster.machines.get(volume.agent))}</dl>
+      <div><dt>Last backup</dt><dd>${lastBackup(volume)}</dd></div><div><dt>Machine</dt><dd>${cluster.agents.get(volume.agent)?.name ?? volume.hostname}</dd></div>${machineFacts(cluster.machines.get(volume.agent))}</dl>
       ${volume.backup && may('admin') && !scope() && html`<p><button data-do="listBackups">List backups</button> ${backupNote}</p>`}
       ${backups && html`<table>${tableHead('Time', 'Backup', 'Size', '')}<tbody>${backups.map(backupRow).reverse()}</tbody></table>`}</section>`}`;
 }

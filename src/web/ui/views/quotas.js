@@ -64,13 +64,13 @@ export const quotasView = {
           { name: 'role', label: 'Role', value: role ?? '', hint: 'The role shop has the apps in /shop, and the jobs shop.*', isRequired: true, isShown: () => !role },
           ...RESOURCES.map(({ name, label, unit }) => ({ name, label: unit ? `${label} in MB` : label, type: 'number', path: `/limits/${name}`, value: String(quota?.limits[name] ?? ''), isHalf: true })),
           { name: 'weight', label: 'Weight', type: 'number', path: '/weight', value: String(quota?.weight ?? 1), isHalf: true, isRequired: true },
-          { name: 'maxPriority', label: 'Highest priority for deployers', type: 'number', path: '/maxPriority', value: String(quota?.maxPriority ?? 0), isHalf: true, isRequired: true },
+          { name: 'maxPriority', label: 'Max priority', type: 'number', value: String(quota?.maxPriority ?? 0), isHalf: true, isRequired: true },
         ],
         preview: (values) => (!role && data.quotas?.some((it) => it.role === values.role) ? `This replaces the quota of ${values.role}.` : ''),
         toRequest(values) {
           const given = RESOURCES.filter(({ name }) => values[name]);
           return { method: 'PUT', path: pathOf(values.role), body: { limits: Object.fromEntries(given.map(({ name }) => [name, Number(values[name])])), weight: Number(values.weight), maxPriority: Number(values.maxPriority) },
-            cli: `platformd quota set ${quote(values.role)}${given.map(({ name, unit = '' }) => ` --${name} ${values[name]}${unit}`).join('')} --weight ${values.weight}${Number(values.maxPriority) || quota?.maxPriority ? ` --max-priority ${values.maxPriority}` : ''}` };
+            cli: `platformd quota set ${quote(values.role)}${given.map(({ name, unit = '' }) => ` --${name} ${values[name]}${unit}`).join('')} --weight ${values.weight} --max-priority ${values.maxPriority}` };
         },
       });
     },

@@ -3,7 +3,7 @@
 import { get, quote } from '../api.js';
 import { apiButton, moreRows, placeholder, tableHead } from '../controls.js';
 import { confirmAction } from '../dialog.js';
-import { formatBytes, formatDuration, nameOfAgent, secondsSince, shortId } from '../format.js';
+import { formatBytes, formatDuration, secondsSince, shortId } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToAgent } from '../router.js';
 import { may } from '../session.js';
@@ -61,7 +61,7 @@ function row(volume, { cluster }) {
   const { id, app, agent, hostname, status, reservedBytes, usedBytes, expiresAt } = volume, [shape, label] = STATUSES[status] ?? ['stopped', status];
   return html`<tr key="${fullName(volume)}"><th scope="row" class="mono">${icon(shape)} ${shortId(id)}</th>
     <td class="breaks">${cluster.apps.has(app) || isProject(app) ? html`<a data-row href="${linkTo('apps', app)}">${app}</a>` : app}</td>
-    <td class="wide"><a href="${linkToAgent(agent)}">${nameOfAgent(cluster.agents.get(agent) ?? { hostname })}</a></td>
+    <td class="wide"><a href="${linkToAgent(agent)}">${cluster.agents.get(agent)?.name ?? hostname}</a></td>
     <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}${volume.retention === 'unlimited' && html`<span class="soft">, kept until it is purged</span>`}${volume.movingTo && html`<span class="soft">, moving to ${volume.movingTo}</span>`}</td>
     <td class="wide">${lastBackup(volume)}</td>
     <td class="wide number">${size(reservedBytes)}</td><td class="wide number">${size(usedBytes ?? volume.measuredBytes ?? null)}</td>
