@@ -22,17 +22,19 @@ pub(super) use audit::AuditEntry;
 pub(super) use open_requests::{end_on_revocation, revoked};
 
 use self::delegation::narrow;
+use crate::caches::scoped_views::Restriction;
 use crate::context::Context;
 use crate::context::access_control::within;
-use crate::credentials::{DefaultUser, Rejection};
+use crate::credentials::{Credential, DefaultUser, Rejection};
 use crate::error::ApiError;
 use crate::extract::Query;
-use crate::http::headers::{FORWARDED_FOR, VIA};
-use crate::route::{Permission, Resolved, Route, Scoping};
+use crate::http::headers::{FORWARDED_FOR, STRANGER, VIA};
+use crate::route::{Dialect, Permission, Resolved, Route, Scoping};
 use platformd_base::env::ClientSocket;
+use platformd_core::api_types::error::ErrorCode;
 use platformd_core::domain::access::authorize_role;
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{Accepted, Access, AppId, Denial, HazardKind, Object, authorize};
+use platformd_core::domain::{Accepted, Access, AccessRole, AppId, Denial, HazardKind, Object, authorize};
 use platformd_master::links::is_delegated;
 use platformd_master::service::Caller;
 
@@ -65,6 +67,10 @@ pub(super) async fn admit(
         accepted: accepted_hazards(request.uri()),
         ..Caller::default()
     };
+    // A token replaces this role. Keys and discovery are for all programs of the machine.
+    if request.headers().contains_key(STRANGER) && route.dialect != Dialect::Consul {
+        caller.access.role = AccessRole::Viewer;
+    }
     let identified = match route.permission {
         Permission::Public => Ok(()),
         permission => match authentication::identify(context, route, request, &mut caller).await {
@@ -73,16 +79,26 @@ pub(super) async fn admit(
         },
     };
     let access = caller.access.clone();
+    let is_stranger =
+        request.headers().contains_key(STRANGER) && request.extensions().get::<Credential>().is_none();
     request.extensions_mut().insert(caller);
     if route.is_open_to_masters && request.headers().contains_key(VIA) {
         return Ok(Arc::clone(context));
     }
     identified?;
-    check(&access, resolved, route.is_read(request.method()))?;
-    Ok(match (&access.scope, route.scoping) {
-        (None, _) | (_, Scoping::Open | Scoping::Handler) => Arc::clone(context),
-        (Some(scope), _) => within(context, scope),
-    })
+    check(&access, resolved, route.is_read(request.method())).map_err(|denial| match denial {
+        Denial::Role { .. } if is_stranger => stranger_refusal(),
+        denial => denial.into(),
+    })?;
+    let is_filtered = !matches!(route.scoping, Scoping::Open | Scoping::Handler);
+    let hides_values = !access.reads_values() && route.shows_definitions();
+    Ok(within(context, &Restriction { scope: access.scope.filter(|_| is_filtered), hides_values }))
+}
+
+fn stranger_refusal() -> ApiError {
+    let message = "This master has no passwords, so other users than its own and root may only read. Start it with \
+                   --http-credentials, or send a token.";
+    ApiError::refusal(StatusCode::FORBIDDEN, ErrorCode::RoleTooLow, message.to_owned())
 }
 
 /// A name that this release does not know accepts nothing, and a refusal has the right one.

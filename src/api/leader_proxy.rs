@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{Query, incomplete};
 use crate::http::accept::accepts_event_stream;
-use crate::http::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
+use crate::http::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, STRANGER, VIA};
 use crate::route::{Resolved, Route, ServedBy};
 use platformd_base::env::{ClientSocket, injected_bugs, open_files};
 use platformd_base::store::{Leadership, Master, View};
@@ -476,6 +476,8 @@ pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
+        // This master has set it, and the client must not take it away.
+        .filter(|name| name != STRANGER)
         .collect();
     for name in HOP_BY_HOP.iter().chain(&named) {
         headers.remove(name);

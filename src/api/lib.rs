@@ -48,7 +48,7 @@ pub use error::ApiError;
 pub use extract::BODY_BYTES_MAX;
 pub use leader_proxy::LEADER_WAIT;
 pub use listen::listeners::{ForwardedConnection, HttpsListener, Listeners};
-pub use listen::{serve, serve_all, serve_for_hosts};
+pub use listen::{serve, serve_all};
 pub use platformd_base::env::credentials_file::CredentialsError;
 pub use platformd_master::links::Links;
 pub use route::{Dialect, Permission, Route, Scoping};

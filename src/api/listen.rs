@@ -55,19 +55,8 @@ pub async fn serve(
     max_connections: usize,
     shutdown: CancellationToken,
 ) {
-    serve_for_hosts(listener, router, AllowedHosts::Any, max_connections, shutdown).await;
-}
-
-/// Serves plain HTTP on a server to which nobody forwards requests.
-pub async fn serve_for_hosts(
-    listener: TcpListener,
-    router: Router,
-    hosts: AllowedHosts,
-    max_connections: usize,
-    shutdown: CancellationToken,
-) {
     let listeners = Listeners { http: Some(listener), ..Listeners::default() };
-    serve_all(listeners, router, hosts, max_connections, shutdown).await;
+    serve_all(listeners, router, AllowedHosts::Any, max_connections, shutdown).await;
 }
 
 /// Serves `router` until `shutdown` is cancelled, then waits for running requests. The listeners share `max_connections`.
@@ -79,6 +68,7 @@ pub async fn serve_all(
     shutdown: CancellationToken,
 ) {
     let connections = Connections::new(max_connections);
+    let marks_strangers = listeners.marks_strangers;
     let mut incoming = listeners.incoming();
     let mut serving = JoinSet::new();
     loop {
@@ -97,7 +87,7 @@ pub async fn serve_all(
                     let connection = connections.add();
                     let local = if let Accepted::Http(stream) = &accepted { stream.local_addr().ok() } else { None };
                     let socket = ClientSocket::new(peer, local);
-                    let opening = open(accepted, Arc::clone(&connection));
+                    let opening = open(accepted, marks_strangers, Arc::clone(&connection));
                     let serving_one =
                         serve_one(Box::pin(opening), socket, router.clone(), hosts.clone(), connection, shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
@@ -117,14 +107,15 @@ pub async fn serve_all(
     }
 }
 
-/// A connection that is ready for its first request. `None` if the client has left, or has not spoken in time.
-type Opened = Option<(Box<dyn Io>, Channel)>;
+/// A connection that is ready for its first request, and whether it is a stranger's. `None` if the client has left, or has not spoken in time.
+type Opened = Option<(Box<dyn Io>, Channel, bool)>;
 
 /// Waits for the first byte, before which a connection needs no buffers, and completes the handshake of HTTPS.
-async fn open(accepted: Accepted, connection: Arc<Connection>) -> Opened {
+async fn open(accepted: Accepted, marks_strangers: bool, connection: Arc<Connection>) -> Opened {
+    let is_stranger = marks_strangers && accepted.is_from_stranger();
     let watched = |stream: Box<dyn Io>| Box::new(ClientStream::new(stream, connection)) as Box<dyn Io>;
     let (mut stream, acceptor) = match accepted {
-        Accepted::Forwarded(stream) => return Some((watched(stream), Channel::Forwarded)),
+        Accepted::Forwarded(stream) => return Some((watched(stream), Channel::Forwarded, is_stranger)),
         Accepted::Http(stream) => (stream, None),
         Accepted::Https(stream, acceptor) => (stream, Some(acceptor)),
     };
@@ -132,12 +123,12 @@ async fn open(accepted: Accepted, connection: Arc<Connection>) -> Opened {
     // Responses are small and written at once, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let stream = watched(Box::new(stream));
-    let Some(acceptor) = acceptor else { return Some((stream, Channel::Http)) };
+    let Some(acceptor) = acceptor else { return Some((stream, Channel::Http, is_stranger)) };
     if !HttpsAcceptor::is_handshake(first) {
-        return Some((stream, Channel::Misdirected));
+        return Some((stream, Channel::Misdirected, is_stranger));
     }
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream))).await.ok()? {
-        Ok(stream) => Some((stream, Channel::Https)),
+        Ok(stream) => Some((stream, Channel::Https, is_stranger)),
         Err(error) => {
             tracing::debug!(%error, "TLS handshake with a client failed");
             None
@@ -159,12 +150,12 @@ async fn serve_one(
         () = connection.should_close() => return,
         () = shutdown.cancelled() => return,
     };
-    let Some((stream, channel)) = opened else { return };
+    let Some((stream, channel, is_stranger)) = opened else { return };
     let stopping = shutdown.clone();
     let service = service_fn(|mut request: Request<Incoming>| {
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
-        channel.correct(request.headers_mut());
+        channel.correct(request.headers_mut(), is_stranger);
         request.extensions_mut().insert(Arc::clone(&socket));
         respond(request, router.clone(), &hosts, &channel, Arc::clone(&connection))
     });

@@ -153,6 +153,11 @@ where
 }
 
 impl Route {
+    /// Whether its responses may contain whole definitions. Other routes compare definitions, and need the values for that.
+    pub(super) fn shows_definitions(&self) -> bool {
+        matches!(self.dialect, Dialect::Marathon | Dialect::Metronome) || self.path == "/v1/definitions"
+    }
+
     /// Adds query parameters that `openapi` describes. Spaces separate the names.
     pub(super) fn query(mut self, names: &'static str) -> Self {
         self.query.extend(names.split(' '));

@@ -5,7 +5,7 @@ pub mod secrets;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
-use self::secrets::{KeyFiles, Purpose};
+use self::secrets::{KeyFiles, Keys, Purpose};
 use crate::cli::commands::save_backup::{self, NO_VOLUMES, SaveFlags};
 use crate::cli::commands::volumes::backup_status::BackupStatusCommand;
 use crate::cli::output::screen::confirm;
@@ -76,11 +76,11 @@ pub async fn run(command: RecoveryCommand) -> Result<(), ExitError> {
     match command {
         RecoveryCommand::Backup(BackupCommand::Save(flags)) => save_backup::run(flags).await,
         RecoveryCommand::Backup(BackupCommand::Status(command)) => command.run().await,
-        RecoveryCommand::Backup(BackupCommand::Verify { file, keys }) => verify(&file, &keys),
+        RecoveryCommand::Backup(BackupCommand::Verify { file, keys }) => verify(&file, &keys.read()?),
         RecoveryCommand::Backup(BackupCommand::Restore { file, dir, keys }) => {
-            restore(&file, &dir.checked()?, &keys)
+            restore(&file, &dir.checked()?, &keys.read()?)
         }
-        RecoveryCommand::Recover { dir, keys, yes } => recover(&dir.checked()?, &keys, yes),
+        RecoveryCommand::Recover { dir, keys, yes } => recover(&dir.checked()?, &keys.read()?, yes),
     }
 }
 
@@ -104,8 +104,8 @@ impl DataDir {
     }
 }
 
-fn verify(file: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
-    let mut backup = Backup::load(file)?;
+fn verify(file: &Path, keys: &Keys) -> Result<(), ExitError> {
+    let mut backup = keys.load(file)?;
     print(&describe_backup(&backup))?;
     if print_broken_invariants(&backup.state)? {
         let text = "the file is intact, but the state in it is inconsistent; please report this with the lines above";
@@ -115,8 +115,8 @@ fn verify(file: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
     print(&format!("\nThe backup is intact.\n{NO_VOLUMES}"))
 }
 
-fn restore(file: &Path, dir: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
-    let mut backup = Backup::load(file)?;
+fn restore(file: &Path, dir: &Path, keys: &Keys) -> Result<(), ExitError> {
+    let mut backup = keys.load(file)?;
     let (description, created_at) = (describe_backup(&backup), backup.created_at);
     // The cluster ran with this state, and there may be no other.
     print_broken_invariants(&backup.state)?;
@@ -131,7 +131,7 @@ fn restore(file: &Path, dir: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
     ))
 }
 
-fn recover(dir: &Path, keys: &KeyFiles, is_confirmed: bool) -> Result<(), ExitError> {
+fn recover(dir: &Path, keys: &Keys, is_confirmed: bool) -> Result<(), ExitError> {
     let mut survivor = Survivor::open(dir).map_err(IntoExit::into_exit)?;
     let backup::Contents { state, term, unconfirmed_entries, others, is_superseded, damage } =
         &survivor.contents;

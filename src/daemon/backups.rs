@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::api;
 use crate::controllers::{BackupDirectory, StateEncoder};
-use crate::domain::{BackupSettings, ClusterId, Timestamp};
+use crate::domain::{BackupSettings, ClusterId, Level, Timestamp};
 use crate::env::{self, Clock, fs};
+use crate::keyring::Keyring;
 use crate::planner::scheduled_backups::{file_name, newest_first};
 use crate::raft::backup;
 use crate::store::{StateStore, View};
@@ -24,6 +25,7 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(300);
 pub struct Backups {
     store: Arc<dyn StateStore>,
     clock: Arc<dyn Clock>,
+    keyring: Keyring,
     /// One backup is encoded at a time, which limits memory and CPU time.
     encoding: Arc<tokio::sync::Mutex<()>>,
     progress: Mutex<Progress>,
@@ -41,8 +43,8 @@ struct Progress {
 }
 
 impl Backups {
-    pub(super) fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Self {
-        Self { store, clock, encoding: Arc::default(), progress: Mutex::default() }
+    pub(super) fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, keyring: Keyring) -> Self {
+        Self { store, clock, keyring, encoding: Arc::default(), progress: Mutex::default() }
     }
 
     fn now(&self) -> Timestamp {
@@ -76,10 +78,17 @@ impl Backups {
 
     async fn encode_at(&self, view: View, now: Timestamp) -> io::Result<Vec<u8>> {
         let turn = Arc::clone(&self.encoding).lock_owned().await;
+        let keyring = self.keyring.clone();
         env::blocking(move || {
             // The work continues if the client leaves.
             let _turn = turn;
-            backup::encode(&view, now)
+            // Without a recovery key, the loss of the masters' disks would take the only key with it.
+            if !view.has_recovery_key() || view.level() < Level::V0_5 {
+                return backup::encode(&view, now);
+            }
+            backup::encode_encrypted(&view, now, |bytes| {
+                keyring.encrypt_backup(&view, bytes).map_err(io::Error::other)
+            })
         })
         .await
     }

@@ -40,6 +40,8 @@ const SILENT_SHARE_DIVISOR: usize = 4;
 #[derive(Clone)]
 pub(super) struct ClusterServer {
     pub(super) security: Security,
+    /// Without a cluster secret, whoever connects can act as a master, or get tasks with their variables.
+    pub(super) refuses_strangers: bool,
     pub(super) raft: RaftHandle,
     /// Runtime for connections of other masters; `None` uses the caller's runtime.
     pub(super) raft_runtime: Option<Handle>,
@@ -118,6 +120,11 @@ impl ClusterServer {
     ) {
         let serving = async {
             if !sends_data(&mut stream, evicted).await {
+                return;
+            }
+            if self.refuses_strangers && env::net::is_from_stranger(&stream) {
+                let why = "it is from another user of this machine; give masters and agents a --cluster-secret-file";
+                let _ = rejections.try_send((peer, io::Error::other(why)));
                 return;
             }
             let handshake = self.limits.handshakes.acquire().await;

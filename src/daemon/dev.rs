@@ -349,6 +349,7 @@ async fn start_masters(
             own_settings: Default::default(),
             has_own_certificate: false,
             default_user: user.clone(),
+            is_insecure: false,
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };
         let hosts = api::AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into());

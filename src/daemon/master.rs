@@ -67,6 +67,8 @@ pub struct MasterConfig {
     pub has_own_certificate: bool,
     /// The user that the event history records for requests without credentials.
     pub default_user: Option<Arc<str>>,
+    /// Whether ports without credentials or a cluster secret are for everybody, and not only for this process's own users.
+    pub is_insecure: bool,
     pub ready: Arc<dyn api::Readiness>,
 }
 
@@ -138,7 +140,7 @@ pub async fn start_for_hosts(
     registry.add_source(Box::new(move |samples| metrics::cluster::leader_metrics(&stats, samples)));
     let machine_usage = watch::Sender::default();
     registry.add_source(metrics::machine::source(machine_usage.subscribe()));
-    let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
+    let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock), keyring.clone()));
     #[cfg(not(feature = "sim"))]
     {
         let (own, has_own_certificate) = (Arc::clone(&config.own_settings), config.has_own_certificate);
@@ -190,6 +192,7 @@ pub async fn start_for_hosts(
     });
     let sampled = Arc::clone(&backups);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
+    let marks_strangers = config.credentials.is_none() && !config.is_insecure;
     let api_state = api::ApiState {
         service: Arc::clone(&service),
         frameworks: Arc::clone(&frameworks),
@@ -239,6 +242,7 @@ pub async fn start_for_hosts(
         mesos_http: config.mesos_http,
         https: config.https,
         forwarded: Some(forwarded),
+        marks_strangers,
     };
     let tasks = vec![
         supervisor.spawn("controllers", controllers.run(shutdown.clone())),
@@ -249,6 +253,7 @@ pub async fn start_for_hosts(
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {
+        refuses_strangers: !security.is_on() && !config.is_insecure,
         joined_agents: JoinedAgents::start(&raft, &security),
         security,
         raft: raft.clone(),

@@ -213,6 +213,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         own_settings: Arc::new(own_settings),
         has_own_certificate: settings.https.is_some_and(|https| https.files.is_some()),
         default_user: None,
+        is_insecure: settings.is_insecure,
         ready: Arc::new(AlwaysReady),
     };
     let running =
@@ -297,7 +298,8 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let clients = match credentials {
         Some(credentials) => api::AgentClients::Users(credentials),
         None if settings.is_for_masters_only => api::AgentClients::Nobody,
-        None => api::AgentClients::Anybody,
+        None if settings.is_insecure => api::AgentClients::Anybody,
+        None => api::AgentClients::OwnUsers,
     };
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());

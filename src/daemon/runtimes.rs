@@ -293,7 +293,8 @@ pub(super) fn serve(
         driver: Arc::clone(&running.driver),
         registry: Arc::clone(&running.registry),
     };
-    let is_secured = running.master_access.security.is_on() || !matches!(clients, api::AgentClients::Anybody);
+    let is_secured = running.master_access.security.is_on() || !clients.need_no_password();
+    let marks_strangers = matches!(clients, api::AgentClients::OwnUsers);
     // Executors have no passwords, so their route has a guard of its own.
     let for_executors =
         crate::agent::executor_router(Arc::clone(&mesos.host), Arc::clone(&mesos.view), is_secured);
@@ -302,8 +303,8 @@ pub(super) fn serve(
     let router = for_executors.merge(guarded);
     running.supervisor.spawn(
         "HTTP server",
-        api::serve_for_hosts(
-            listener,
+        api::serve_all(
+            api::Listeners { http: Some(listener), marks_strangers, ..api::Listeners::default() },
             router,
             hosts,
             crate::env::open_files::api_connections_default(),

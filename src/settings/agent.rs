@@ -61,6 +61,8 @@ pub struct AgentSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with credentials for logs and metrics; masters need none.
     pub http_credentials: Option<PathBuf>,
+    /// `--insecure`.
+    pub is_insecure: bool,
     /// Whether the HTTP server refuses all other clients: it listens beyond loopback and has no passwords.
     pub is_for_masters_only: bool,
     /// The names in `--http-hosts` and `--http`.
@@ -142,6 +144,7 @@ impl AgentSettings {
             dns,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            is_insecure: flags.insecure.unwrap_or_default(),
             is_for_masters_only,
             disk_warning: values::disk_warning(flags.disk_warning)?,
             log: values::log(flags.log, flags.log_format.as_deref())?,

@@ -33,6 +33,8 @@ pub struct MasterSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with API users; without it the API needs no password.
     pub http_credentials: Option<PathBuf>,
+    /// `--insecure`.
+    pub is_insecure: bool,
     pub audit_log: Option<PathBuf>,
     /// The names in `--http-hosts`, the advertised names, and those of the other masters.
     pub http_hosts: Vec<String>,
@@ -132,6 +134,7 @@ impl MasterSettings {
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            is_insecure: flags.insecure.unwrap_or_default(),
             audit_log: flags.audit_log,
             http_hosts,
             own: own_settings,

@@ -57,6 +57,7 @@ async fn master_reports_the_panic_of_a_background_task() {
         has_own_certificate: false,
         max_connections: 64,
         default_user: None,
+        is_insecure: false,
         ready: Arc::new(AlwaysReady),
     };
     let clock = Arc::new(FaultyClock::default());

@@ -337,7 +337,7 @@ pub fn add_master(
                 own_settings: Default::default(),
 has_own_certificate: false,
                 max_connections: open_files::api_connections_default(),
-                default_user: None,
+                default_user: None, is_insecure: false,
                 ready: Arc::new(AlwaysReady),
             };
             let running = master::start(config, clock).await?;

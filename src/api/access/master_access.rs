@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use crate::credentials::{Credentials, require_credentials};
+use crate::http::headers::STRANGER;
 use platformd_base::env::{self, open_files};
 use platformd_base::transport::{MasterPeer, Security};
 use platformd_core::protocol::FETCH_HEADER;
@@ -32,9 +33,17 @@ use platformd_master::agent_client::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH
 /// Who besides masters may use the HTTP server of an agent.
 pub enum AgentClients {
     Anybody,
+    /// As `Anybody`, but other users of the machine get nothing of tasks.
+    OwnUsers,
     Users(Arc<Credentials>),
     /// Others can use only `/ping` and `/ready`.
     Nobody,
+}
+
+impl AgentClients {
+    pub fn need_no_password(&self) -> bool {
+        matches!(self, Self::Anybody | Self::OwnUsers)
+    }
 }
 
 /// How an agent recognizes its masters.
@@ -57,9 +66,11 @@ struct MasterServer {
 impl MasterAccess {
     /// Opens all of `router` to masters until `shutdown`, and those routes that need no [`MasterPeer`] to `clients`.
     pub fn guard(self, router: Router, clients: AgentClients, shutdown: CancellationToken) -> Router {
-        let admits_without_token = self.security.is_on() || matches!(clients, AgentClients::Anybody);
+        let admits_without_token = self.security.is_on() || clients.need_no_password();
         let public = match clients {
-            AgentClients::Anybody => router.clone().layer(middleware::from_fn(refuse_downloads)),
+            AgentClients::Anybody | AgentClients::OwnUsers => {
+                router.clone().layer(middleware::from_fn(refuse_downloads))
+            }
             AgentClients::Users(credentials) => require_credentials(router.clone(), Some(credentials)),
             AgentClients::Nobody => {
                 let text =
@@ -71,11 +82,26 @@ impl MasterAccess {
                     .fallback(refuse)
             }
         };
+        let public = public.layer(middleware::from_fn_with_state(self.security.is_on(), refuse_task_data));
         let connections = Arc::new(Semaphore::new(open_files::api_connections_default()));
         let server =
             Arc::new(MasterServer { access: self, admits_without_token, router, connections, shutdown });
         public.route(MASTER_PATH, post(move |request: Request| std::future::ready(server.upgrade(request))))
     }
+}
+
+/// Files and output may hold passwords, and only masters know who may read them.
+async fn refuse_task_data(State(has_secret): State<bool>, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    let is_data = ["/v1/tasks/", "/files/", "/slave(1)/files/"].iter().any(|start| path.starts_with(start));
+    let text = if has_secret && is_data {
+        "this agent gives files and output only to masters; use 'platformd logs' or the API of a master\n"
+    } else if request.headers().contains_key(STRANGER) && (is_data || path == "/v1/exec") {
+        "this agent has no passwords, so only its own user and root may access tasks; start it with --http-credentials\n"
+    } else {
+        return next.run(request).await;
+    };
+    (StatusCode::FORBIDDEN, text).into_response()
 }
 
 /// Otherwise an app could fetch the output of other apps from an agent on loopback.

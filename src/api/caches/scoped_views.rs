@@ -1,4 +1,4 @@
-//! For each scope that is in use: its copy of the state, and the caches of responses from that copy.
+//! For each restriction that is in use: its copy of the state, and the caches of responses from that copy.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,39 +12,58 @@ use super::encoded_apps::EncodedApps;
 use platformd_base::env;
 use platformd_base::store::View;
 use platformd_core::domain::Scope;
-use platformd_core::state::ScopedState;
+use platformd_core::state::{ScopedState, WithoutValues};
 
 /// A view that was not used for this long is dropped, because it keeps the rows of an old state in memory.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
+/// What a caller does not see. The default is nothing.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Restriction {
+    pub(crate) scope: Option<Scope>,
+    /// Those of variables.
+    pub(crate) hides_values: bool,
+}
+
 /// There are no more scopes than tokens.
 #[derive(Default)]
-pub(crate) struct ScopedViews(Mutex<BTreeMap<Scope, Weak<ScopedView>>>);
+pub(crate) struct ScopedViews(Mutex<BTreeMap<Restriction, Weak<ScopedView>>>);
+
+struct Copies {
+    scoped: Option<ScopedState>,
+    without_values: Option<WithoutValues>,
+    latest: Option<View>,
+}
 
 pub(crate) struct ScopedView {
-    scope: Scope,
-    state: Arc<tokio::sync::Mutex<ScopedState>>,
+    scope: Option<Scope>,
+    state: Arc<tokio::sync::Mutex<Copies>>,
     pub(crate) app_lists: Arc<AppLists>,
     pub(crate) encoded_apps: Arc<EncodedApps>,
     was_used: AtomicBool,
 }
 
 impl ScopedViews {
-    pub(crate) fn get(&self, scope: &Scope) -> Arc<ScopedView> {
+    pub(crate) fn get(&self, restriction: &Restriction) -> Arc<ScopedView> {
         let mut views = self.0.lock();
-        if let Some(view) = views.get(scope).and_then(Weak::upgrade) {
+        if let Some(view) = views.get(restriction).and_then(Weak::upgrade) {
             view.was_used.store(true, Ordering::Relaxed);
             return view;
         }
+        let copies = Copies {
+            scoped: restriction.scope.clone().map(ScopedState::new),
+            without_values: restriction.hides_values.then(WithoutValues::default),
+            latest: None,
+        };
         let view = Arc::new(ScopedView {
-            scope: scope.clone(),
-            state: Arc::new(ScopedState::new(scope.clone()).into()),
+            scope: restriction.scope.clone(),
+            state: Arc::new(copies.into()),
             app_lists: Arc::default(),
             encoded_apps: Arc::default(),
             was_used: AtomicBool::new(true),
         });
         views.retain(|_, view| view.strong_count() > 0);
-        views.insert(scope.clone(), Arc::downgrade(&view));
+        views.insert(restriction.clone(), Arc::downgrade(&view));
         env::spawn(keep_while_used(Arc::clone(&view)));
         view
     }
@@ -58,17 +77,29 @@ async fn keep_while_used(view: Arc<ScopedView>) {
 }
 
 impl ScopedView {
-    pub(crate) fn scope(&self) -> &Scope {
-        &self.scope
+    pub(crate) fn scope(&self) -> Option<&Scope> {
+        self.scope.as_ref()
     }
 
-    /// The scope's part of `whole`, or of a later state.
+    /// The visible part of `whole`, or of a later state.
     pub(crate) async fn of(&self, whole: View) -> View {
         // Other requests wait here, and then use the updated copy.
         let mut state = Arc::clone(&self.state).lock_owned().await;
-        match state.at(whole.index) {
-            Some(view) => view,
-            None => env::blocking(move || state.update(whole)).await,
+        if let Some(latest) = state.latest.as_ref().filter(|latest| latest.index >= whole.index) {
+            return Arc::clone(latest);
         }
+        env::blocking(move || state.update(whole)).await
+    }
+}
+
+impl Copies {
+    fn update(&mut self, mut view: View) -> View {
+        if let Some(scoped) = &mut self.scoped {
+            view = scoped.update(view);
+        }
+        if let Some(without_values) = &mut self.without_values {
+            view = without_values.update(view);
+        }
+        Arc::clone(self.latest.insert(view))
     }
 }

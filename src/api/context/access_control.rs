@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ApiState, AuditLog, Context};
-use crate::caches::scoped_views::{ScopedView, ScopedViews};
+use crate::caches::scoped_views::{Restriction, ScopedView, ScopedViews};
 use crate::credentials::{Credential, Credentials, Rejection};
 use platformd_base::store::View;
 use platformd_core::domain::Scope;
@@ -21,7 +21,7 @@ pub struct AccessControl {
     pub(crate) verification: Arc<Verification>,
     pub(crate) open_requests: Arc<OpenRequests>,
     views: Arc<ScopedViews>,
-    /// Set in the context of a request that sees only one scope.
+    /// Set in the context of a request that sees only a part of the state.
     view: Option<Arc<ScopedView>>,
 }
 
@@ -37,7 +37,7 @@ impl AccessControl {
 
     /// The scope to which [`ApiState::read`] is limited.
     pub(crate) fn scope(&self) -> Option<&Scope> {
-        self.view.as_deref().map(ScopedView::scope)
+        self.view.as_deref().and_then(ScopedView::scope)
     }
 
     pub(super) async fn restrict(&self, state: View) -> View {
@@ -48,11 +48,14 @@ impl AccessControl {
     }
 }
 
-/// A context that reads only `scope`. It shares no cache of the state with other scopes.
-pub(crate) fn within(context: &Context, scope: &Scope) -> Context {
-    let view = context.access.views.get(scope);
+/// A context that reads only what `restriction` leaves. It shares no cache of what it hides.
+pub(crate) fn within(context: &Context, restriction: &Restriction) -> Context {
+    if *restriction == Restriction::default() {
+        return Arc::clone(context);
+    }
+    let view = context.access.views.get(restriction);
     Arc::new(ApiState {
-        catalog: Arc::default(),
+        catalog: if restriction.scope.is_some() { Arc::default() } else { Arc::clone(&context.catalog) },
         app_lists: Arc::clone(&view.app_lists),
         encoded_apps: Arc::clone(&view.encoded_apps),
         access: AccessControl { view: Some(view), ..context.access.clone() },

@@ -17,6 +17,9 @@ pub const LEADER: HeaderName = HeaderName::from_static("x-marathon-leader");
 /// Masters that forwarded the request.
 pub const VIA: HeaderName = HeaderName::from_static("x-marathon-via");
 
+/// Marks the request of another user of the machine, on a server that has no passwords.
+pub(crate) const STRANGER: HeaderName = HeaderName::from_static("x-platformd-stranger");
+
 /// The forwarding master has accepted the `Host` header. Pages cannot set headers whose names start with `Sec-`.
 pub const HOST_CHECKED: HeaderName = HeaderName::from_static("sec-platformd-host-checked");
 

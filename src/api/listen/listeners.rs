@@ -7,12 +7,12 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use tokio::sync::mpsc;
 
-use crate::http::headers::{HOST_CHECKED, HTTPS, VIA};
+use crate::http::headers::{HOST_CHECKED, HTTPS, STRANGER, VIA};
 use platformd_base::env::net::{TcpListener, TcpStream};
 use platformd_base::transport::{HttpsAcceptor, Io};
 
 /// What a master tells the leader about a client. `X-Forwarded-For` counts only together with [`VIA`].
-const FORWARDING_HEADERS: [HeaderName; 3] = [VIA, HOST_CHECKED, HTTPS];
+const FORWARDING_HEADERS: [HeaderName; 4] = [VIA, HOST_CHECKED, HTTPS, STRANGER];
 
 pub struct HttpsListener {
     pub listener: TcpListener,
@@ -28,12 +28,23 @@ pub struct Listeners {
     pub mesos_http: Option<TcpListener>,
     pub https: Option<HttpsListener>,
     pub forwarded: Option<mpsc::Receiver<ForwardedConnection>>,
+    /// Whether the requests of other users of this machine get the header [`STRANGER`].
+    pub marks_strangers: bool,
 }
 
 pub(crate) enum Accepted {
     Http(TcpStream),
     Https(TcpStream, HttpsAcceptor),
     Forwarded(Box<dyn Io>),
+}
+
+impl Accepted {
+    pub(crate) fn is_from_stranger(&self) -> bool {
+        match self {
+            Self::Http(stream) | Self::Https(stream, _) => platformd_base::env::net::is_from_stranger(stream),
+            Self::Forwarded(_) => false,
+        }
+    }
 }
 
 impl Listeners {
@@ -72,12 +83,15 @@ pub(crate) enum Channel {
 }
 
 impl Channel {
-    /// Removes the headers of a forwarded request unless a master has sent them, and marks requests over HTTPS.
-    pub(crate) fn correct(&self, headers: &mut HeaderMap) {
+    /// Removes the headers of a forwarded request unless a master has sent them, and marks requests over HTTPS and of strangers.
+    pub(crate) fn correct(&self, headers: &mut HeaderMap, is_stranger: bool) {
         if !matches!(self, Self::Forwarded) {
             for name in FORWARDING_HEADERS {
                 headers.remove(name);
             }
+        }
+        if is_stranger {
+            headers.insert(STRANGER, HeaderValue::from_static("?1"));
         }
         if matches!(self, Self::Https) {
             headers.insert(HTTPS, HeaderValue::from_static("?1"));

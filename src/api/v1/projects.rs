@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::definitions::check_length;
 use super::invalid;
+use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
@@ -38,6 +39,7 @@ fn parse_id(resource: &Resource) -> Result<AppId, ApiError> {
 
 pub(super) async fn show(
     State(context): State<Context>,
+    Admitted(caller): Admitted,
     resource: Resource,
     query: Query,
 ) -> Result<Json<ProjectInfo>, ApiError> {
@@ -47,7 +49,7 @@ pub(super) async fn show(
     let release = release
         .map_err(|_| ApiError::new(StatusCode::BAD_REQUEST, "invalid 'release'; expected its number"))?;
     let work = move || {
-        let changes = release.map(|number| release_changes(&view, &id, number));
+        let changes = release.map(|number| release_changes(&view, &id, number, caller.access.reads_values()));
         Some(ProjectInfo { changes, ..project_info(&view, &id)? })
     };
     blocking(work).await.map(Json).ok_or(missing)

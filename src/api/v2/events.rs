@@ -78,9 +78,10 @@ pub(crate) async fn stream(State(context): State<Context>, request: Request) -> 
     let mut initial_events = String::new();
     let attached = MarathonEvent::stream_attached(context.now(), &caller_of(&request)?.client_ip);
     filter.write(&[attached], None, &mut initial_events);
-    let name = format!("marathon {filter:?}");
+    let with_values = caller_of(&request)?.access.reads_values();
+    let name = format!("marathon {with_values} {filter:?}");
     let encode = move |past: &PastEvent, state: &ClusterState, text: &mut String| {
-        filter.write(&marathon_events(past, state), Some(past.id), text);
+        filter.write(&marathon_events(past, state, with_values), Some(past.id), text);
     };
     let subscription = Subscription { after, initial_events, filter: name, encode: Box::new(encode) };
     event_stream::respond(&context, &request, subscription).await

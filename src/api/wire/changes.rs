@@ -11,6 +11,7 @@ use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started, Warning,
 };
 use platformd_core::api_types::error::HazardInfo;
+use platformd_core::domain::hidden::HIDDEN;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec};
 use platformd_core::policy::gate::Gate;
@@ -98,8 +99,12 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
     });
     let gate = Gate::new(state, state.now);
     let apps = preview.apps.iter().map(|it| {
-        let planned =
-            app_change(&it.app, state.current(&it.app).map(|current| &current.spec), it.spec.as_ref());
+        let planned = app_change(
+            &it.app,
+            state.current(&it.app).map(|current| &current.spec),
+            it.spec.as_ref(),
+            /* with_values */ true,
+        );
         let has_failed =
             gate.has_failed_last_run(&it.app) || state.app_instances(&it.app).any(|row| row.has_failed);
         PlannedChange { replaces_instances: it.replaces_instances, has_failed, ..planned }
@@ -108,7 +113,12 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
 }
 
 /// What a release has changed, compared with the last one before it that succeeded.
-pub(crate) fn release_changes(state: &ClusterState, project: &AppId, number: u32) -> Vec<PlannedChange> {
+pub(crate) fn release_changes(
+    state: &ClusterState,
+    project: &AppId,
+    number: u32,
+    with_values: bool,
+) -> Vec<PlannedChange> {
     let all = state.releases_of(project);
     let Some(release) = all.iter().find(|it| it.number == number) else { return Vec::new() };
     let previous = all.iter().rfind(|it| it.number < number && it.outcome == ReleaseOutcome::Succeeded);
@@ -117,23 +127,47 @@ pub(crate) fn release_changes(state: &ClusterState, project: &AppId, number: u32
             |release: &Release| Some(&state.versions.get(&(app.clone(), *release.apps.get(app)?))?.spec);
         let before = if release.created.contains(app) { None } else { Some(spec(previous?)?) };
         let after = if release.apps.contains_key(app) { Some(spec(release)?) } else { None };
-        Some(PlannedChange { replaces_instances: true, ..app_change(app, before, after) })
+        Some(PlannedChange { replaces_instances: true, ..app_change(app, before, after, with_values) })
     };
     release.changed.iter().filter_map(describe).collect()
 }
 
-fn app_change(app: &AppId, before: Option<&RunSpec>, after: Option<&RunSpec>) -> PlannedChange {
+fn app_change(
+    app: &AppId,
+    before: Option<&RunSpec>,
+    after: Option<&RunSpec>,
+    with_values: bool,
+) -> PlannedChange {
     let [from, to] = [before, after].map(|spec| spec.map(|spec| full_json(app, spec)));
     let mut planned = change(app.as_str(), from, to);
     if let Some((before, after)) = before.zip(after) {
         hide_secrets(before, &mut planned.fields);
         hide_secrets(after, &mut planned.fields);
+        if !with_values {
+            hide_values(app, [before, after], &mut planned.fields);
+        }
         planned.secrets = changed_secrets(before, after);
         if after.is_compose_service() {
             planned.summary = compose_keys::summarize(&planned, after);
         }
     }
     planned
+}
+
+/// Hides each difference that reads otherwise without the values of variables.
+fn hide_values(app: &AppId, specs: [&RunSpec; 2], fields: &mut [FieldChange]) {
+    let [before, after] = specs.map(|spec| {
+        let mut spec = spec.clone();
+        spec.hide_values();
+        full_json(app, &spec)
+    });
+    let mut harmless = Vec::new();
+    compare("", &before, &after, &mut harmless);
+    for field in fields.iter_mut().filter(|field| !harmless.contains(field)) {
+        for value in [&mut field.from, &mut field.to].into_iter().filter(|value| !value.is_null()) {
+            *value = json!(HIDDEN);
+        }
+    }
 }
 
 /// Differences end up in the logs of CI. A field that is secret in one version is hidden in both.
@@ -155,7 +189,7 @@ fn hide_secrets(spec: &RunSpec, fields: &mut [FieldChange]) {
             field.path.strip_prefix("/env/").is_some_and(|name| spec.env_secrets.contains_key(name));
         for value in [&mut field.from, &mut field.to] {
             if is_hidden && !value.is_null() || is_variable && value.is_string() {
-                *value = json!("(hidden)");
+                *value = json!(HIDDEN);
             }
         }
     }

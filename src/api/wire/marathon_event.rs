@@ -42,13 +42,13 @@ impl MarathonEvent {
 }
 
 /// Converts an event of the history to zero or more Marathon events. `state` has the definitions of apps.
-pub fn marathon_events(past: &PastEvent, state: &ClusterState) -> Vec<MarathonEvent> {
+pub fn marathon_events(past: &PastEvent, state: &ClusterState, with_values: bool) -> Vec<MarathonEvent> {
     match past.event {
         Event::ClusterInitialized | Event::LeaderElected { .. } | Event::Agent(_) | Event::Job(_) => {
             Vec::new()
         }
         Event::BrakeEngaged | Event::BrakeReleased { .. } => Vec::new(),
-        Event::App(event) => app(event, past.at, state),
+        Event::App(event) => app(event, past.at, state, with_values),
         Event::Deployment(event) => deployment(event, past.at, state),
         Event::TimeCorrected { .. } => Vec::new(),
         Event::Instance(event) if !event.app.owner().is_visible_in_v2() => Vec::new(),
@@ -56,7 +56,7 @@ pub fn marathon_events(past: &PastEvent, state: &ClusterState) -> Vec<MarathonEv
     }
 }
 
-fn app(event: &AppEvent, at: Timestamp, state: &ClusterState) -> Vec<MarathonEvent> {
+fn app(event: &AppEvent, at: Timestamp, state: &ClusterState, with_values: bool) -> Vec<MarathonEvent> {
     let (app, mut events) = (json!(event.app.as_str()), Vec::new());
     let is_pod = state.is_pod(&event.app);
     if let Some(origin) = event.origin.as_ref().filter(|_| is_pod)
@@ -84,10 +84,11 @@ fn app(event: &AppEvent, at: Timestamp, state: &ClusterState) -> Vec<MarathonEve
     if let Some(origin) = &event.origin
         && let Some(uri) = origin.app_uri.as_ref().filter(|_| !is_pod)
     {
+        let hidden = (!with_values).then(|| app_version.without_values());
         let fields = [
             ("clientIp", json!(origin.client_ip)),
             ("uri", json!(uri)),
-            ("appDefinition", Value::Object(app_json(&event.app, app_version))),
+            ("appDefinition", Value::Object(app_json(&event.app, hidden.as_ref().unwrap_or(app_version)))),
         ];
         events.push(MarathonEvent::new("api_post_event", at, &fields));
     }

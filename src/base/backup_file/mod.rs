@@ -5,7 +5,7 @@
 //! * [`MAGIC`] and the version of the format in three digits
 //! * the length of the whole file, in eight bytes
 //! * length and content of the encoded [`Header`]
-//! * a snapshot
+//! * a snapshot, which is encrypted if the header has a data key
 //! * the SHA-256 digest of all of the above
 
 use std::io::{self, Read as _, Write as _};
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::{self, fs};
 use platformd_core::domain::{Level, Timestamp};
-use platformd_core::state::codec;
+use platformd_core::state::{DataKey, codec};
 
 const MAGIC: &[u8; 5] = b"PDBAK";
 const FORMAT: &[u8; 3] = b"001";
@@ -49,11 +49,14 @@ pub struct Header {
     /// Missing in the backups of 0.2.0 and 0.3.0, which have the level of the state in `level`.
     #[serde(default)]
     state_level: Option<Level>,
+    /// The seals of the key that encrypts the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_key: Option<DataKey>,
 }
 
 impl Header {
     pub fn new(created_at: Timestamp, version: String, state_level: Level) -> Self {
-        Self { created_at, version, level: state_level, state_level: Some(state_level) }
+        Self { created_at, version, level: state_level, state_level: Some(state_level), data_key: None }
     }
 }
 
@@ -71,6 +74,11 @@ pub enum FormatError {
     Damaged(String),
     #[error("needs a newer release than {own}: {0}; use the release that wrote it", own = env!("CARGO_PKG_VERSION"))]
     TooNew(String),
+    #[error(
+        "is encrypted, and no given key opens it; pass --cluster-secret-file with the cluster secret of that time, or \
+         --recovery-key-file"
+    )]
+    Locked,
     #[error("is larger than the limit of {} GiB", BACKUP_BYTES_MAX >> 30)]
     TooLarge,
 }

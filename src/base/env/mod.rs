@@ -12,6 +12,8 @@ pub mod credentials_file;
 pub mod docker_config;
 pub mod fs;
 pub mod injected_bugs;
+#[cfg(all(target_os = "linux", not(feature = "sim")))]
+mod local_users;
 pub mod net;
 pub mod open_files;
 pub mod private_file;

@@ -20,6 +20,19 @@ pub async fn peek_byte(stream: &mut TcpStream) -> std::io::Result<Option<u8>> {
     Ok(first.first().copied().filter(|_| read > 0))
 }
 
+/// Whether another user than root, this process's, and the one in `SUDO_UID` may have opened `stream`.
+#[cfg(all(target_os = "linux", not(feature = "sim")))]
+pub fn is_from_stranger(stream: &TcpStream) -> bool {
+    let ends = stream.peer_addr().ok().zip(stream.local_addr().ok());
+    ends.is_none_or(|(peer, local)| super::local_users::is_stranger(peer, local))
+}
+
+/// The simulated network has no users.
+#[cfg(feature = "sim")]
+pub fn is_from_stranger(_: &TcpStream) -> bool {
+    false
+}
+
 /// The host name of this machine.
 pub fn machine_name() -> String {
     if cfg!(feature = "sim") {

@@ -226,6 +226,11 @@ async fn cluster(
         let projects = describe_projects(&summaries.apps);
         let measured = if projects.is_empty() { None } else { Some(Measured::latest(master, None).await) };
         print(&format_cluster(&members, status.as_ref(), &projects, measured))?;
+        if status.is_some_and(|status| status.lacks_recovery_key) {
+            print(
+                "\nBackups of the state are not encrypted until you create a key with 'platformd secret recovery-key'.\n",
+            )?;
+        }
         if cluster.is_some() {
             print(&crate::hosts::host_footer(master, None).await)?;
         }

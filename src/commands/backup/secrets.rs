@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::cli::{ExitError, exit_code};
 use crate::env::private_file::read_private;
 use crate::keyring::{Keyring, RecoveryKey};
+use crate::raft::backup::Backup;
 use crate::state::ClusterState;
 use crate::transport::ClusterSecret;
 
@@ -24,22 +25,38 @@ pub(super) enum Purpose {
     Restore,
 }
 
+pub(super) struct Keys {
+    keyring: Option<Keyring>,
+    recovery: Option<RecoveryKey>,
+}
+
 impl KeyFiles {
+    pub(super) fn read(&self) -> Result<Keys, ExitError> {
+        let recovery = self.recovery_key_file.as_deref().map(load_recovery_key).transpose()?;
+        Ok(Keys { keyring: self.cluster_secret_file.as_deref().map(load_keyring).transpose()?, recovery })
+    }
+}
+
+impl Keys {
+    pub(super) fn load(&self, file: &Path) -> Result<Backup, ExitError> {
+        let (keyring, recovery) = (self.keyring.clone().unwrap_or_default(), self.recovery.as_ref());
+        Ok(Backup::load_with(file, |stored, bytes| keyring.decrypt_backup(stored, recovery, bytes))?)
+    }
+
     /// Returns a line that says what opens the secrets. Seals the data key in `state` for the cluster secret, if only the
     /// recovery key opens it.
     ///
     /// # Errors
     /// If a given recovery key does not fit, or a master with the given cluster secret could not open the secrets.
     pub(super) fn unlock(&self, state: &mut ClusterState, purpose: Purpose) -> Result<String, ExitError> {
-        let recovery = self.recovery_key_file.as_deref().map(load_recovery_key).transpose()?;
+        let (keyring, recovery) = (self.keyring.as_ref(), self.recovery.as_ref());
         let Some(stored) = state.data_key().filter(|_| state.needs_data_key()).cloned() else {
             return Ok(recovery
                 .map(|_| "Nothing is encrypted, so no key is needed.\n".to_owned())
                 .unwrap_or_default());
         };
-        let keyring = self.cluster_secret_file.as_deref().map(load_keyring).transpose()?;
-        let secret_opens = keyring.as_ref().is_some_and(|keyring| keyring.can_encrypt(state));
-        let resealed = recovery.map(|key| keyring.clone().unwrap_or_default().recover(&stored, &key));
+        let secret_opens = keyring.is_some_and(|keyring| keyring.can_encrypt(state));
+        let resealed = recovery.map(|key| keyring.cloned().unwrap_or_default().recover(&stored, key));
         let refuse = |problem: &str| {
             let unchanged = if purpose == Purpose::Restore { "nothing was changed: " } else { "" };
             Err(ExitError::new(exit_code::FAILED, format!("{unchanged}{problem}")))

@@ -134,7 +134,7 @@ pub enum PlannedAction {
 }
 
 /// Null stands for a field that is not set.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub struct FieldChange {
     pub path: String,
     pub from: Value,

@@ -28,6 +28,9 @@ pub struct ClusterStatus {
     /// The part of `used.cpus` that stands for services without a reservation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placeholder_cpus: Option<f64>,
+    /// Whether backups of the state stay unencrypted, because the cluster has a secret but no recovery key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_recovery_key: bool,
     pub problems: Vec<Problem>,
     /// Agents, and failing, unhealthy or pending apps, that are beyond the limits of `problems`.
     pub problems_left_out: usize,

@@ -192,6 +192,11 @@ impl Default for Access {
 }
 
 impl Access {
+    /// Whether the caller may read the values of variables, which often are passwords.
+    pub fn reads_values(&self) -> bool {
+        self.role > AccessRole::Viewer
+    }
+
     /// Whether lists may show `object`.
     pub fn can_see(&self, object: Object<'_>) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope.covers(object))

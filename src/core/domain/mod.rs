@@ -27,6 +27,7 @@ pub mod framework;
 pub mod group;
 pub mod hazard;
 pub mod health_check;
+pub mod hidden;
 pub mod host_route;
 pub mod id;
 pub mod image;

@@ -56,6 +56,7 @@ mod tokens;
 mod volume_backups;
 mod volume_moves;
 mod volumes;
+mod without_values;
 
 pub use absent_data::{Absence, LostVolume};
 pub use app_data::DataLocation;
@@ -107,3 +108,4 @@ pub use tokens::TokenRow;
 pub use volume_backups::{BACKUP_STORE_KEY, BackupChange, BackupRecord, BackupSubject, VolumeBackups};
 pub use volume_moves::{MoveChange, VolumeMove, VolumeMoves};
 pub use volumes::{PersistentVolume, VolumeRow};
+pub use without_values::WithoutValues;

@@ -29,11 +29,6 @@ impl ScopedState {
         Self { scope, source: Arc::default(), view: Arc::default() }
     }
 
-    /// The copy, if it is that of the log index `index` or a later one.
-    pub fn at(&self, index: u64) -> Option<Arc<ClusterState>> {
-        (self.view.index >= index).then(|| Arc::clone(&self.view))
-    }
-
     /// Updates the copy to `new`. The cost depends on the rows that have changed.
     pub fn update(&mut self, new: Arc<ClusterState>) -> Arc<ClusterState> {
         let (view, old) = (Arc::make_mut(&mut self.view), &self.source);
@@ -197,7 +192,7 @@ fn follow_deployments(scope: &Scope, view: &mut ClusterState, old: &ClusterState
 
 /// Applies the changes from `old` to `new` to `view`. `restrict` returns what `view` gets of a row. Returns whether
 /// `view` has changed.
-fn follow<K: Ord + Clone, V>(
+pub(super) fn follow<K: Ord + Clone, V>(
     view: &mut Table<K, V>,
     old: &Table<K, V>,
     new: &Table<K, V>,

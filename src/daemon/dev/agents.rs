@@ -90,7 +90,7 @@ async fn start_agent(
     running.start_monitor(&data_dir, settings.disk_warning);
     runtimes::start_log_sink(&running, settings.log_sink.clone(), hostname, shutdown.clone());
     let access = (
-        crate::api::AgentClients::Anybody,
+        crate::api::AgentClients::OwnUsers,
         AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()),
     );
     // The server stops when `shutdown` is cancelled.

@@ -15,16 +15,23 @@ pub(super) struct Key(pub(super) [u8; KEY_BYTES]);
 impl Key {
     /// Returns nonce, ciphertext and tag. They open only with the same `name`.
     pub(super) fn encrypt(&self, name: &str, value: &[u8]) -> Result<FileContent, KeyringError> {
-        let (nonce, mut bytes) = (random::<NONCE_LEN>()?, value.to_vec());
-        let cipher = self.cipher().ok_or(KeyringError::Damaged)?;
-        cipher
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(name), &mut bytes)
-            .map_err(|_| KeyringError::Damaged)?;
-        Ok(FileContent::new(&[nonce.as_slice(), bytes.as_slice()].concat()))
+        let mut bytes = value.to_vec();
+        self.encrypt_in_place(name, &mut bytes)?;
+        Ok(FileContent::new(&bytes))
     }
 
-    pub(super) fn decrypt(&self, name: &str, sealed: &FileContent) -> Option<Vec<u8>> {
-        let (nonce, rest) = sealed.as_bytes().split_first_chunk::<NONCE_LEN>()?;
+    pub(super) fn encrypt_in_place(&self, name: &str, bytes: &mut Vec<u8>) -> Result<(), KeyringError> {
+        let nonce = random::<NONCE_LEN>()?;
+        let cipher = self.cipher().ok_or(KeyringError::Damaged)?;
+        cipher
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(name), bytes)
+            .map_err(|_| KeyringError::Damaged)?;
+        bytes.splice(..0, nonce);
+        Ok(())
+    }
+
+    pub(super) fn decrypt(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), rest.to_vec());
         let length = self.cipher()?.open_in_place(nonce, Aad::from(name), &mut bytes).ok()?.len();
         bytes.truncate(length);

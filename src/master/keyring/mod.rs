@@ -21,6 +21,9 @@ use platformd_core::state::{ClusterState, DataKey, Sealed};
 /// Associated data of seals.
 const DATA_KEY_NAME: &str = "data-key";
 
+/// Associated data of the snapshot in a backup.
+const BACKUP_NAME: &str = "backup";
+
 /// Start of the associated data of secrets.
 const SECRET_PREFIX: &str = "secret:";
 
@@ -130,9 +133,12 @@ impl Keyring {
     pub fn open(&self, state: &ClusterState, name: &str, sealed: &Sealed) -> Result<Plaintext, KeyringError> {
         match sealed {
             Sealed::Clear(bytes) => Ok(Plaintext(bytes.as_bytes().to_vec())),
-            Sealed::Encrypted { bytes, .. } => {
-                self.data_key(state)?.1.decrypt(name, bytes).map(Plaintext).ok_or(KeyringError::Damaged)
-            }
+            Sealed::Encrypted { bytes, .. } => self
+                .data_key(state)?
+                .1
+                .decrypt(name, bytes.as_bytes())
+                .map(Plaintext)
+                .ok_or(KeyringError::Damaged),
         }
     }
 
@@ -168,6 +174,21 @@ impl Keyring {
         sealed: &Sealed,
     ) -> Result<Plaintext, KeyringError> {
         self.open(state, &Self::secret_name(name), sealed)
+    }
+
+    pub fn encrypt_backup(&self, state: &ClusterState, snapshot: &mut Vec<u8>) -> Result<(), KeyringError> {
+        self.data_key(state)?.1.encrypt_in_place(BACKUP_NAME, snapshot)
+    }
+
+    /// `None` unless this keyring or `recovery` opens `stored`.
+    pub fn decrypt_backup(
+        &self,
+        stored: &DataKey,
+        recovery: Option<&RecoveryKey>,
+        bytes: &[u8],
+    ) -> Option<Vec<u8>> {
+        let recovered = || unseal(&recovery?.0, stored.recovery.as_ref()?);
+        self.open_data_key(stored).or_else(recovered)?.decrypt(BACKUP_NAME, bytes)
     }
 
     /// The data key that the leader should record. `None` if the stored one needs no change.
@@ -244,8 +265,12 @@ impl Keyring {
 
     fn data_key<'a>(&self, state: &'a ClusterState) -> Result<(&'a DataKey, Key), KeyringError> {
         let stored: &DataKey = state.data_key().ok_or(KeyringError::NotReady)?;
+        Ok((stored, self.open_data_key(stored).ok_or(KeyringError::Locked)?))
+    }
+
+    fn open_data_key(&self, stored: &DataKey) -> Option<Key> {
         let open = |own: &Key| stored.seals.iter().rev().find_map(|seal| unseal(own, seal));
-        Ok((stored, self.keys().known.iter().rev().find_map(open).ok_or(KeyringError::Locked)?))
+        self.keys().known.iter().rev().find_map(open)
     }
 
     fn keys(&self) -> SealingKeys {
@@ -254,5 +279,5 @@ impl Keyring {
 }
 
 fn unseal(own: &Key, seal: &FileContent) -> Option<Key> {
-    own.decrypt(DATA_KEY_NAME, seal)?.try_into().ok().map(Key)
+    own.decrypt(DATA_KEY_NAME, seal.as_bytes())?.try_into().ok().map(Key)
 }

@@ -1,6 +1,6 @@
 //! The state in a backup file.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use crate::level::Release;
@@ -8,7 +8,7 @@ use crate::records::SnapshotMetaRecord;
 use crate::snapshots;
 use platformd_base::backup_file::{self, FileError, FormatError, Header, open, read};
 use platformd_core::domain::Timestamp;
-use platformd_core::state::ClusterState;
+use platformd_core::state::{ClusterState, DataKey};
 
 #[derive(Debug)]
 pub struct Backup {
@@ -21,22 +21,64 @@ pub struct Backup {
 /// # Errors
 /// If the state is too large.
 pub fn encode(state: &ClusterState, now: Timestamp) -> io::Result<Vec<u8>> {
-    let header = Header::new(now, Release::own().version, state.level());
+    backup_file::encode(&header(state, now), |bytes| append_snapshot(bytes, state))
+}
+
+/// `encrypt` uses the data key of `state`.
+///
+/// # Errors
+/// If the state is too large, or `encrypt` fails.
+pub fn encode_encrypted(
+    state: &ClusterState,
+    now: Timestamp,
+    encrypt: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
+    let mut header = header(state, now);
+    header.data_key = state.data_key().map(|key| DataKey::clone(key));
+    let mut snapshot = Vec::new();
+    append_snapshot(&mut snapshot, state)?;
+    encrypt(&mut snapshot)?;
+    backup_file::encode(&header, |bytes| bytes.write_all(&snapshot))
+}
+
+fn header(state: &ClusterState, now: Timestamp) -> Header {
+    Header::new(now, Release::own().version, state.level())
+}
+
+fn append_snapshot(bytes: &mut Vec<u8>, state: &ClusterState) -> io::Result<()> {
     // A restored cluster has other members and log ids.
-    backup_file::encode(&header, |bytes| {
-        snapshots::write_to(bytes, &SnapshotMetaRecord::default(), state).map(drop)
-    })
+    snapshots::write_to(bytes, &SnapshotMetaRecord::default(), state).map(drop)
 }
 
 impl Backup {
+    /// Decodes a backup that is not encrypted.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let (Header { created_at, version, .. }, snapshot) = open(bytes)?;
-        let state = snapshots::decode(snapshot).map_err(|error| FormatError::Damaged(error.to_string()))?;
+        Self::decode_with(bytes, |_, _| None)
+    }
+
+    fn decode_with(
+        bytes: &[u8],
+        decrypt: impl FnOnce(&DataKey, &[u8]) -> Option<Vec<u8>>,
+    ) -> Result<Self, FormatError> {
+        let (Header { created_at, version, data_key, .. }, snapshot) = open(bytes)?;
+        let decrypted = data_key.map(|key| decrypt(&key, snapshot).ok_or(FormatError::Locked)).transpose()?;
+        let state = snapshots::decode(decrypted.as_deref().unwrap_or(snapshot));
+        let state = state.map_err(|error| FormatError::Damaged(error.to_string()))?;
         Ok(Self { created_at, version, state })
     }
 
+    /// Loads a backup that is not encrypted.
     pub fn load(path: &Path) -> Result<Self, FileError> {
-        Self::decode(&read(path)?).map_err(|problem| FileError::Format { path: path.to_owned(), problem })
+        Self::load_with(path, |_, _| None)
+    }
+
+    /// `decrypt` returns `None` if it has no key for one of the seals.
+    pub fn load_with(
+        path: &Path,
+        decrypt: impl FnOnce(&DataKey, &[u8]) -> Option<Vec<u8>>,
+    ) -> Result<Self, FileError> {
+        let decoded = Self::decode_with(&read(path)?, decrypt);
+        decoded.map_err(|problem| FileError::Format { path: path.to_owned(), problem })
     }
 }
 

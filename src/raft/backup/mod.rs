@@ -7,7 +7,7 @@ mod file;
 mod restore;
 mod survivor;
 
-pub use file::{Backup, encode};
+pub use file::{Backup, encode, encode_encrypted};
 pub use platformd_base::backup_file::{BACKUP_BYTES_MAX, FileError, FormatError, check, open, read, write};
 pub use restore::{RestoreError, Restored, restore};
 pub use survivor::{Contents, Survivor};

@@ -98,3 +98,14 @@ async fn agent_limits_other_clients() {
     assert_eq!(status(AgentClients::Nobody, logs).await, 403);
     assert_eq!(status(AgentClients::Nobody, "/ping").await, 200);
 }
+
+#[tokio::test]
+async fn agent_with_a_secret_gives_output_only_to_masters() {
+    let secret = ClusterSecret::parse(&"0123456789abcdef".repeat(2)).unwrap().agent_secret().unwrap();
+    for clients in [AgentClients::Anybody, AgentClients::OwnUsers, users("ann:secret")] {
+        let secured = Security::for_agent(&AgentSecret::parse(&secret).unwrap()).unwrap();
+        let request =
+            Request::get("/v1/tasks/t/logs").header("authorization", ANN).body(Body::empty()).unwrap();
+        assert_eq!(agent(secured, Some(DIGEST), clients).oneshot(request).await.unwrap().status(), 403);
+    }
+}

@@ -44,6 +44,7 @@ mod restored;
 mod secured;
 mod service_ports;
 mod signals;
+mod strangers;
 mod traffic;
 mod upgrades;
 mod volume_backups;

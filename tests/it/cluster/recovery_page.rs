@@ -30,6 +30,10 @@ fn follow(cluster: &mut Cluster, heading: &str) {
     let block = section.split("```text\nm").nth(1).unwrap().split("\n```").next().unwrap();
     let mut steps: Vec<(usize, &str, Vec<&str>)> = Vec::new();
     let block = format!("m{block}").replace("$ sudo ", "$ ");
+    let secret = cluster.dir.path().join("cluster.secret");
+    fs::write(&secret, platformd(&["secret", "create"]).output().unwrap().stdout).unwrap();
+    fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    let block = block.replace("/etc/platformd/cluster.secret", "cluster.secret");
     let block = block.replace("systemctl start platformd-master", FIRST_MASTER);
     for line in block.lines() {
         match line.split_once("$ platformd ") {

@@ -88,7 +88,9 @@ fn agent_joins_again_after_a_restore_of_an_older_backup() {
     let (agent, id) = (machine.start_agent(), machine.agent_id());
 
     drop(master);
-    let restore = ["backup", "restore", backup.to_str().unwrap(), "--data-dir", data_dir.to_str().unwrap()];
+    let secret = first.path("etc/platformd/cluster.secret");
+    let [backup, data_dir, secret] = [&backup, &data_dir, &secret].map(|path| path.to_str().unwrap());
+    let restore = ["backup", "restore", backup, "--data-dir", data_dir, "--cluster-secret-file", secret];
     assert!(first.run(&restore).expect_success().contains("platformd join"));
     let _master = first.start_master();
     agent.wait_for_text("restored from a backup older than its join");

@@ -105,7 +105,9 @@ fn keeps_tasks_after_a_restore_from_between_its_removal_and_its_next_join() {
     let agent = machine.start_agent();
     let (process, _) = deploy_database(&first, &machine, &json!([]));
     drop(master);
-    let restore = ["backup", "restore", backup.to_str().unwrap(), "--data-dir", data_dir.to_str().unwrap()];
+    let secret = first.path("etc/platformd/cluster.secret");
+    let [backup, data_dir, secret] = [&backup, &data_dir, &secret].map(|path| path.to_str().unwrap());
+    let restore = ["backup", "restore", backup, "--data-dir", data_dir, "--cluster-secret-file", secret];
     first.run(&restore).expect_success();
     let _master = first.start_master();
     agent.wait_for_text("does not know this agent's key");

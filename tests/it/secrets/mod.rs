@@ -305,8 +305,11 @@ fn backup_passes_through_pipes() {
         .output()
         .unwrap();
     assert!(saved.status.success() && !Path::new(&cluster.file("-")).exists());
-    assert!(cluster.run(&["backup", "verify", "-"], &saved.stdout).1.contains("The backup is intact"));
-    assert_eq!(cluster.run(&["backup", "restore", "-", "--data-dir", "restored"], &saved.stdout).0, 0);
+    let piped = |args: &[&str]| {
+        cluster.run(&[args, &["-", "--cluster-secret-file", "master.secret"]].concat(), &saved.stdout)
+    };
+    assert!(piped(&["backup", "verify"]).1.contains("The backup is intact"));
+    assert_eq!(piped(&["backup", "restore", "--data-dir", "restored"]).0, 0);
     fs::write(cluster.file("backup"), &saved.stdout).unwrap();
     let with_note =
         cluster.run(&["backup", "verify", "backup", "--recovery-key-file", "-"], (key + &advice).as_bytes());

@@ -9,6 +9,8 @@ use crate::spawned::{apply, eventually, get};
 #[test]
 fn app_gets_its_secret_after_save_rotation_loss_of_masters_and_restore() {
     let (mut cluster, old) = Cluster::start_secured();
+    cluster.wait_for("/v1/status", "lacksRecoveryKey");
+    cluster.expect("status", 0, "until you create a key with 'platformd secret recovery-key'");
     let first_key = cluster.expect("secret recovery-key", 0, "not shown again");
     cluster.write_private("replaced.key", &first_key);
     cluster.expect("secret recovery-key", 1, "--replace");
@@ -18,7 +20,10 @@ fn app_gets_its_secret_after_save_rotation_loss_of_masters_and_restore() {
     cluster.take("out", MARKED);
     cluster.expect("wait /shop/api", 0, "");
     cluster.expect("backup save backup", 0, "Saved");
-    cluster.expect("backup verify backup", 0, "Not checked");
+    assert!(!cluster.expect("status", 0, "").contains("recovery-key"));
+    let saved = String::from_utf8_lossy(&fs::read(cluster.file("backup")).unwrap()).into_owned();
+    assert!(!saved.contains("/shop/api") && !saved.contains("sleep"), "the definition is readable");
+    cluster.expect("backup verify backup", 1, "is encrypted");
     cluster.expect("backup verify backup --cluster-secret-file master.secret", 0, "cluster secret opens");
 
     let new = cluster.new_secret();
@@ -32,17 +37,13 @@ fn app_gets_its_secret_after_save_rotation_loss_of_masters_and_restore() {
     cluster.master = None;
     fs::remove_dir_all(cluster.file("master")).unwrap();
 
-    cluster.expect("backup verify backup --cluster-secret-file master.secret", 1, "pass --recovery-key-file");
+    cluster.expect("backup verify backup --cluster-secret-file master.secret", 1, "or --recovery-key-file");
     cluster.expect("backup verify backup --recovery-key-file recovery.key", 0, "recovery key opens");
     let restore = "backup restore backup --data-dir master";
     for (flags, code, part) in [
-        ("--cluster-secret-file master.secret", 1, "nothing was changed: the cluster secret does not open"),
+        ("--cluster-secret-file master.secret", 1, "no given key opens it"),
         ("--recovery-key-file recovery.key", 1, "pass --cluster-secret-file, too"),
-        (
-            "--cluster-secret-file master.secret --recovery-key-file replaced.key",
-            1,
-            "recovery key does not open",
-        ),
+        ("--cluster-secret-file master.secret --recovery-key-file replaced.key", 1, "no given key opens it"),
         ("--cluster-secret-file master.secret --recovery-key-file master.secret", 2, "not a recovery key"),
     ] {
         cluster.expect(&format!("{restore} {flags}"), code, part);

@@ -178,7 +178,7 @@ check_restore() {
     quietly platformd backup save "$dir/cluster.backup"
     for number in 2 3; do on "$number" systemctl stop platformd-master.service; done
     rm -r "$dir/machine-2/lib/platformd/master"
-    quietly on 2 platformd backup restore "$dir/cluster.backup" --data-dir /var/lib/platformd/master
+    quietly on 2 platformd backup restore "$dir/cluster.backup" --data-dir /var/lib/platformd/master --cluster-secret-file /etc/platformd/cluster.secret
     on 2 systemctl start platformd-master.service
     wait_for 60 "status names the image" has_problem image_missing
     expect_match "status names the image to push again" "*/site/web: no reachable master has its image $first_image*" platformd status

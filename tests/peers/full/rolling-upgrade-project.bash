@@ -149,7 +149,7 @@ check_old_client() {
     token=$(platformd token create reader --role viewer --scope /shop 2>/dev/null)
     expect_match "a new token works" '*/shop/web*' env "PLATFORMD_TOKEN=$token" platformd ps
     quietly platformd backup save "$dir/cluster.backup"
-    quietly "$new" backup verify "$dir/cluster.backup"
+    quietly on 1 "$new" backup verify "$dir/cluster.backup" --cluster-secret-file /etc/platformd/cluster.secret
     echo "ok: a backup is saved, and the new binary verifies it"
     deploy
     quietly "$new" deploy "${two_hosts[@]}"

@@ -19,7 +19,7 @@ use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
 use platformd::agent::AgentView;
 use platformd::agent::driver::fake::FakeMachine;
-use platformd::api::{self, AgentClients, AllowedHosts};
+use platformd::api::{self, AgentClients};
 use platformd::daemon::agent::RunningAgent;
 use platformd::domain::{Backup, CompletedBackup, InstanceId, VolumeContent, VolumeFailure};
 use platformd::env::net::TcpListener;
@@ -117,7 +117,7 @@ pub async fn serve(agent: &RunningAgent, tasks: &Arc<FakeMachine>, disk: &Arc<Di
     let never = CancellationToken::new();
     let router = agent.master_access.clone().guard(router, AgentClients::Nobody, never.clone());
     let listener = TcpListener::bind(("0.0.0.0", HTTP_PORT)).await?;
-    api::serve_for_hosts(listener, router, AllowedHosts::Any, 256, never).await;
+    api::serve(listener, router, 256, never).await;
     Ok(())
 }
 

@@ -125,6 +125,7 @@ fn status(
         apps: state.apps.len(),
         deployments: state.deployments.len(),
         brake: BrakeStatus::of(state),
+        lacks_recovery_key: state.data_key().is_some() && !state.has_recovery_key(),
         ..ClusterStatus::default()
     };
     status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));

@@ -12,6 +12,7 @@ mod route_table;
 mod scopes;
 mod stored_images;
 mod tokens;
+mod values;
 
 use std::sync::Arc;
 
