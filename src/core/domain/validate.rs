@@ -19,7 +19,6 @@ pub use self::pod::CONTAINERS_MAX;
 pub use self::port_labels::port_labels;
 pub use self::size::{costly_pattern, too_large};
 use super::agent_limits::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX};
-use super::hidden::{ENV_PARAMETER, HIDDEN};
 use super::readiness_check;
 use super::violation::Violations;
 use super::{
@@ -88,6 +87,7 @@ fn app(id: Option<&AppId>, spec: &RunSpec) -> Violations {
     inputs::check_artifacts(spec, &mut violations);
     inputs::check_secrets(spec, &mut violations);
     inputs::check_env_keys(spec, &mut violations);
+    inputs::check_hidden_values(spec, &mut violations);
     inputs::check_file_keys(spec, &mut violations);
     inputs::check_limits(spec, &mut violations);
     inputs::check_residency(spec, &mut violations);
@@ -130,9 +130,6 @@ impl Violations {
     }
 }
 
-const IS_HIDDEN: &str =
-    "is what a viewer gets in place of the value; read the definition with a deployer's token";
-
 fn check_process(spec: &RunSpec, violations: &mut Violations) {
     let has_cmd = spec.cmd.is_some();
     let has_args = !spec.args.is_empty();
@@ -150,7 +147,6 @@ fn check_process(spec: &RunSpec, violations: &mut Violations) {
     }
     for (name, value) in &spec.env {
         let path = format!("/env/{name}");
-        violations.require(value != HIDDEN, &path, IS_HIDDEN);
         let is_name = !name.is_empty() && !name.contains(['=', '\0']);
         violations.require(is_name, &path, "a variable's name must not be empty nor contain '=' or NUL");
         violations.check_text(value, &path);
@@ -164,12 +160,6 @@ fn check_process(spec: &RunSpec, violations: &mut Violations) {
 }
 
 fn check_sizes(spec: &RunSpec, violations: &mut Violations) {
-    let parameters = spec.container.iter().flat_map(|it| &it.docker).flat_map(|it| &it.parameters);
-    for (at, (key, value)) in parameters.enumerate() {
-        let is_hidden =
-            key == ENV_PARAMETER && value.split_once('=').is_some_and(|(_, value)| value == HIDDEN);
-        violations.require(!is_hidden, &format!("/container/docker/parameters({at})"), IS_HIDDEN);
-    }
     violations.check_count(spec.env.len(), ENV_ENTRIES_MAX, "/env");
     violations.check_count(spec.labels.len(), LABELS_MAX, "/labels");
     violations.check_count(spec.args.len(), ARGS_MAX, "/args");

@@ -7,12 +7,12 @@ use super::cluster::RecordedCluster;
 use crate::spawned::{eventually, get, platformd};
 
 /// The master decrypts the secrets for new tasks, which print them.
-pub fn check_secrets(cluster: &RecordedCluster, agent: &str) {
+pub fn check_secrets(cluster: &RecordedCluster) {
     for group in GROUPS {
         eventually(&format!("/{group}/site prints its secret"), || {
             let app = cluster.get(&format!("/v2/apps/{group}/site"))?;
             let task = app["app"]["tasks"][0]["id"].as_str()?;
-            let output = get(agent, &format!("/v1/tasks/{task}/stdout"))?;
+            let output = get(&cluster.api, &format!("/v1/tasks/{task}/logs"))?;
             output.body.contains(&format!("password of {group}")).then_some(())
         });
     }

@@ -194,6 +194,9 @@ fn has_series(page: &str, name: &str, labels: &[&str]) -> bool {
 /// Sends each request without a body, which changes the cluster.
 pub fn check_routes(cluster: &RecordedCluster, agent: &str) {
     let missing = missing(&lines(), |line| match line {
+        ["route", "agent", path] if removed::is_only_for_masters(path) => {
+            get(agent, path).is_some_and(|it| it.status == 403 && it.body.contains("only to masters"))
+        }
         // No route of an agent has this method, so a known path gives 405.
         ["route", "agent", path] => http(agent, "PATCH", path, &[], "").unwrap().status == 405,
         ["route", "master", method, path] => {

@@ -72,7 +72,7 @@ fn opens_data(release: &str) {
     data::check_answers(&cluster, release);
     let agent = data::check_agent_returns(&mut cluster);
     if cluster.has_cluster_secret() {
-        access::check_secrets(&cluster, &agent);
+        access::check_secrets(&cluster);
         access::check_logins(&cluster);
         access::check_backup(&cluster);
     }

@@ -22,9 +22,9 @@ pub fn opens_projects(release: &str) {
         check_same_files(&cluster, release, group);
     }
     check_task_records(&mut cluster);
-    let agent = start_agent_without_tasks(&mut cluster);
+    start_agent_without_tasks(&mut cluster);
     for group in GROUPS {
-        check_mounted_files(&cluster, &agent, group);
+        check_mounted_files(&cluster, group);
         let files =
             [("data/later", format!("later rows of {group}\n")), ("data/rows", format!("rows of {group}\n"))];
         assert_eq!(
@@ -157,18 +157,17 @@ fn check_task_records(cluster: &mut RecordedCluster) {
     cluster.stop(PROJECT_AGENT);
 }
 
-/// The containers then count as lost, and leave their volumes. Returns the HTTP address of the agent.
-fn start_agent_without_tasks(cluster: &mut RecordedCluster) -> String {
+/// The containers then count as lost, and leave their volumes.
+fn start_agent_without_tasks(cluster: &mut RecordedCluster) {
     fs::remove_dir_all(cluster.path(PROJECT_AGENT).join("checkpoints")).unwrap();
-    let address = cluster.start_agent(PROJECT_AGENT);
+    cluster.start_agent(PROJECT_AGENT);
     for group in GROUPS {
         stopped_volume(cluster, group);
     }
-    address
 }
 
 /// A process gets the secrets in which the release has stored the project's directory, config and password, and prints them.
-fn check_mounted_files(cluster: &RecordedCluster, agent: &str, group: &str) {
+fn check_mounted_files(cluster: &RecordedCluster, group: &str) {
     let (web, db) = (app(cluster, group, "web"), app(cluster, group, "db"));
     let mounted = |path: &str| {
         let volumes = web["container"]["volumes"].as_array().unwrap();
@@ -185,8 +184,10 @@ fn check_mounted_files(cluster: &RecordedCluster, agent: &str, group: &str) {
     apply(&cluster.api, &format!("/{group}-reader"), &reader);
     eventually(&format!("the files of /{group}/shop are printed"), || {
         let app = cluster.get(&format!("/v2/apps/{group}-reader"))?;
-        let output = get(agent, &format!("/v1/tasks/{}/stdout", app["app"]["tasks"][0]["id"].as_str()?))?;
-        (output.body == format!("page of {group}\nmotto of {group}password of {group}")).then_some(())
+        let output =
+            get(&cluster.api, &format!("/v1/tasks/{}/logs", app["app"]["tasks"][0]["id"].as_str()?))?;
+        (output.body.trim_end() == format!("page of {group}\nmotto of {group}password of {group}"))
+            .then_some(())
     });
 }
 

@@ -107,3 +107,9 @@ pub fn is_metric(name: &str) -> bool {
 pub fn is_label(metric: &str, name: &str) -> bool {
     REMOVED.iter().any(|it| matches!(it, Label(known, label) if (*known, *label) == (metric, name)))
 }
+
+/// The routes of an agent that other clients have lost, if the cluster has a secret.
+pub fn is_only_for_masters(path: &str) -> bool {
+    let path = path.trim_start_matches("/slave(1)");
+    ["/files/browse", "/files/read"].contains(&path) || path.starts_with("/v1/tasks/x/")
+}

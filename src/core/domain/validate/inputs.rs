@@ -1,6 +1,7 @@
 //! Checks what a task gets from its agent besides the image: artifacts, secrets and limits.
 
 use super::{Violations, are_distinct};
+use crate::domain::hidden::{ENV_PARAMETER, HIDDEN};
 use crate::domain::{ARTIFACT_SCHEMES, Limit, Millionths, RunSpec, Scalar, UnreachableStrategy, Volume};
 
 /// Maximum number of artifacts per app. Each instance downloads them one after another.
@@ -100,6 +101,19 @@ pub(super) fn check_env_keys(spec: &RunSpec, violations: &mut Violations) {
             &format!("{path}/kv"),
             "must be a key, such as shop/db-url",
         );
+    }
+}
+
+pub(super) fn check_hidden_values(spec: &RunSpec, violations: &mut Violations) {
+    let message = "is what a viewer gets in place of the value; read the definition with a deployer's token";
+    for (name, _) in spec.env.iter().filter(|(_, value)| *value == HIDDEN) {
+        violations.add(format!("/env/{name}"), message);
+    }
+    let parameters = spec.container.iter().flat_map(|it| &it.docker).flat_map(|it| &it.parameters);
+    for (at, (key, value)) in parameters.enumerate() {
+        if key == ENV_PARAMETER && value.split_once('=').is_some_and(|(_, value)| value == HIDDEN) {
+            violations.add(format!("/container/docker/parameters({at})"), message);
+        }
     }
 }
 

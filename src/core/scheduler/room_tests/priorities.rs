@@ -223,6 +223,9 @@ fn spreads_the_app_that_stops_others() {
 #[test]
 fn says_that_an_upgrade_stops_no_lower_priority() {
     let mut cluster = cluster_of(&[2.0]);
-    run(&mut cluster, &[urgent(1, 1.0), app("/batch", 1, 1.0), urgent(1, 0.9)]);
-    assert!(notes(&cluster, "/urgent").concat().contains("An upgrade or a drain stops no lower priority"));
+    run(&mut cluster, &[urgent(1, 1.0), app("/batch", 1, 1.0)]);
+    cluster.deploy(&urgent(1, 0.9));
+    cluster.settle();
+    let notes = notes(&cluster, "/urgent").concat();
+    assert!(notes.contains("An upgrade or a drain stops no lower priority"), "{notes}");
 }
