@@ -53,6 +53,7 @@ PROCESS = {
     "maxLaunchDelaySeconds": 77,
     "taskKillGracePeriodSeconds": 9,
     "killSelection": "OLDEST_FIRST",
+    "priority": 3,
     "unreachableStrategy": "disabled",
     "residency": {"taskLostBehavior": "RELAUNCH_AFTER_TIMEOUT", "relaunchEscalationTimeoutSeconds": 99},
     "backup": {"before": "sync", "pauseSeconds": 20},
