@@ -18,7 +18,8 @@ use crate::simulation::{self, Machine, SeededRng};
 
 /// Of each machine. An instance of `/urgent` needs two, and any other one.
 const CPUS: usize = 8;
-const WAIT_MAX: Step = 60_000;
+/// Longer than the minute that a disconnected agent has for its restart.
+const WAIT_MAX: Step = 90_000;
 const ROUNDS: u64 = 6;
 
 struct Cluster<'a> {
