@@ -17,7 +17,6 @@ use crate::credentials::{Credential, Presented, Rejection};
 use crate::leader_proxy;
 use crate::route::Route;
 use platformd_base::env;
-use platformd_core::domain::Access;
 use platformd_core::state::TokenRow;
 use platformd_master::service::{Caller, token_digest};
 
@@ -48,7 +47,7 @@ pub(super) async fn identify(
     if let Some(Presented::Password(pair)) = &presented
         && let Some((user, digest)) = credentials.and_then(|credentials| credentials.user(pair))
     {
-        (caller.user, caller.access) = (Some(user), Access::default());
+        caller.user = Some(user);
         set_authorization(request, &format!("Basic {}", BASE64.encode(pair)));
         request.extensions_mut().insert(Credential::Password(digest));
         return Ok(());

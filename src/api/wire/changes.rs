@@ -234,3 +234,24 @@ fn compare(path: &str, from: &Value, to: &Value, changes: &mut Vec<FieldChange>)
         _ => changes.push(FieldChange { path: path.to_owned(), from: from.clone(), to: to.clone() }),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_a_changed_variable_without_its_values() {
+        let spec = |password: &str, instances| RunSpec {
+            env: [("DB_PW".to_owned(), password.to_owned())].into(),
+            instances,
+            ..RunSpec::default()
+        };
+        let (app, before, after) = (AppId::parse("/shop/web").unwrap(), spec("old", 1), spec("new", 2));
+        let fields = |with_values| -> Vec<_> {
+            let fields = app_change(&app, Some(&before), Some(&after), with_values).fields.into_iter();
+            fields.map(|field| json!([field.path, field.from, field.to])).collect()
+        };
+        assert_eq!(fields(true), [json!(["/env/DB_PW", "old", "new"]), json!(["/instances", 1, 2])]);
+        assert_eq!(fields(false), [json!(["/env/DB_PW", HIDDEN, HIDDEN]), json!(["/instances", 1, 2])]);
+    }
+}
