@@ -231,6 +231,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         attributes: Attributes::new(),
         has_docker: false,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         version: "test".to_owned(),
         boot_id: setup.boot_id.to_owned(),

@@ -21,7 +21,7 @@ pub(super) mod readiness;
 pub(super) mod record;
 pub(super) mod release_check;
 mod removal;
-pub(super) mod secret_mask;
+mod secrets;
 pub(super) mod task;
 pub(super) mod task_network;
 pub(super) mod task_reload;
@@ -216,7 +216,8 @@ impl AgentCore {
             Input::ImagesChecked(_) => {}
             Input::StopAllTasks => self.stop_all_tasks(batch),
             Input::PortConflict { task, ports } => self.on_port_conflict(&task, &ports, batch),
-            Input::TaskStarted { task, result } => {
+            Input::TaskStarted { task, mut result } => {
+                self.hide_secrets(&task, result.as_mut().err().and_then(DriverError::message_mut));
                 self.with_task(&task, |task| task.on_started(result, batch));
             }
             Input::TaskEnded { task, mut result } => {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::secret_mask::TaskSecrets;
 use platformd_core::domain::{AgentId, Exit, PodContainer, TaskId, TaskLaunch, Timestamp};
 
 /// Identifies a started task. Saved with the task's record.
@@ -28,6 +29,9 @@ pub struct TaskHandle {
     /// The digest to which the registry resolved the tag, if the launch asked for that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
+    /// Set for the removal, so that the output that is kept can be masked.
+    #[serde(skip)]
+    pub secrets: Option<TaskSecrets>,
 }
 
 /// The started containers of a pod.
@@ -49,7 +53,16 @@ impl TaskHandle {
             previous_agent: None,
             pod: None,
             image_digest: None,
+            secrets: None,
         }
+    }
+
+    #[must_use]
+    pub(crate) fn with_secrets(mut self, secrets: Option<&TaskSecrets>) -> Self {
+        for container in self.pod.iter_mut().flat_map(|pod| &mut pod.containers) {
+            container.secrets = secrets.cloned();
+        }
+        Self { secrets: secrets.cloned(), ..self }
     }
 
     /// The handle of a task that may have been started. Enough for drivers to find it.
@@ -126,5 +139,12 @@ impl DriverError {
             Self::Refused(_) | Self::Missing => false,
             Self::Unavailable { .. } | Self::Stalled(_) | Self::Interrupted(_) | Self::Failed(_) => true,
         }
+    }
+}
+
+impl DriverError {
+    /// The message, if it may quote the task's command.
+    pub(crate) fn message_mut(&mut self) -> Option<&mut String> {
+        if let Self::Refused(text) | Self::Failed(text) = self { Some(text) } else { None }
     }
 }

@@ -195,7 +195,7 @@ impl EventLoop {
         }
         report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
         let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
-        report.set_problem(Setting::TrustedNetworks, firewall.as_deref());
+        report.set_problem(Setting::AssignedPorts, firewall.as_deref());
         if let Some(problem) = self.proxy.as_ref().and_then(|proxy| proxy.project_problem()) {
             report.set_project_problem(&problem);
         }
@@ -405,8 +405,8 @@ impl EventLoop {
             Effect::WaitForTask(handle) => self.operations.wait(handle),
             Effect::StopTask { handle, grace } => self.operations.stop(handle, grace),
             Effect::ReloadTask { handle, launch } => self.operations.reload(handle, launch),
-            Effect::CollectEvidence { handle, responses, mask } => {
-                self.operations.collect_evidence(handle, responses, mask);
+            Effect::CollectEvidence { handle, responses, secrets } => {
+                self.operations.collect_evidence(handle, responses, secrets);
             }
             Effect::RemoveTask(handle) => self.operations.remove(handle),
             Effect::ListTasks => {

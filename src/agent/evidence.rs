@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use super::driver::{OutputRange, TaskDriver, TaskHandle};
+use super::secret_mask::SecretMask;
 use platformd_core::domain::evidence::{OUTPUT_BYTES_MAX, OUTPUT_LINES_MAX};
 use platformd_core::domain::{Evidence, FailedResponse};
 
@@ -16,13 +17,14 @@ pub(super) async fn collect(
     driver: &dyn TaskDriver,
     handle: &TaskHandle,
     responses: Vec<FailedResponse>,
+    mask: &SecretMask,
 ) -> Evidence {
     let mut output = Vec::new();
     let read = async {
         let range = OutputRange { tail: Some(OUTPUT_LINES_MAX), ..OutputRange::default() };
         let Ok(mut parts) = driver.output(handle, range).await else { return };
         while let Some(Ok(lines)) = parts.next().await {
-            lines.iter().for_each(|line| output.extend_from_slice(&line.text));
+            lines.into_iter().for_each(|line| output.extend_from_slice(&mask.apply(line.text)));
             let excess = output.len().saturating_sub(2 * OUTPUT_BYTES_MAX);
             output.drain(..excess);
         }

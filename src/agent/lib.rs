@@ -35,6 +35,8 @@ mod proxy;
 #[cfg(not(feature = "sim"))]
 mod request_log;
 mod routes;
+#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator keeps no output"))]
+mod secret_mask;
 #[cfg(not(feature = "sim"))]
 pub mod shim;
 mod storage;
@@ -111,6 +113,8 @@ pub struct AgentSettings {
     pub has_docker: bool,
     /// Whether the agent refuses tasks without an image.
     pub refuses_processes: bool,
+    /// Why the agent cannot close host ports to other machines.
+    pub firewall_problem: Option<String>,
     pub projects: ProjectSupport,
     /// Version of platformd.
     pub version: String,
@@ -171,7 +175,7 @@ pub enum Listener {
 pub struct PrivatePorts {
     /// Of tasks with private ports.
     pub always: PortsAndAddresses,
-    /// Private only in a cluster with the setting `trusted-networks`.
+    /// Private only in a cluster that closes assigned ports.
     pub if_guarded: PortsAndAddresses,
 }
 
@@ -339,6 +343,10 @@ impl Agent {
             version: settings.version,
             level: platformd_core::domain::Level::LATEST,
             refuses_processes: settings.refuses_processes,
+            firewall_problem: settings
+                .firewall_problem
+                .as_deref()
+                .map(platformd_core::domain::condition_message),
             projects: settings.projects,
             architecture: platformd_core::domain::Architecture::parse(std::env::consts::ARCH),
         };

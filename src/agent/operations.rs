@@ -20,11 +20,11 @@ use super::checks::health::{self, HealthProbe, PROBES_MAX};
 use super::checks::readiness_probe::probe_until_ready;
 use super::checks::{open_ports, release_probe};
 use super::core::effect::{Input, PortInUse, Timer};
-use super::core::secret_mask::SecretMask;
 use super::core::task_network::TaskNetwork;
 use super::driver::image_store::ImageVolumeStore;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
+use super::secret_mask::TaskSecrets;
 use super::storage::checkpoint::Checkpoints;
 use super::storage::saver::DISK_TIMEOUT;
 use super::volume_holds::VolumeHolds;
@@ -227,13 +227,12 @@ impl Operations {
         &mut self,
         handle: TaskHandle,
         responses: Vec<FailedResponse>,
-        mask: SecretMask,
+        secrets: TaskSecrets,
     ) {
         let (driver, permits) = (self.driver.clone(), self.output_permits.clone());
         self.spawn(async move {
             let _permit = permits.acquire().await;
-            let mut evidence = evidence::collect(&*driver, &handle, responses).await;
-            mask.apply(&mut evidence.output);
+            let evidence = evidence::collect(&*driver, &handle, responses, &secrets.mask()).await;
             Input::EvidenceCollected { task: handle.task, evidence }
         });
     }

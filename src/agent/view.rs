@@ -10,6 +10,7 @@ use super::core::AgentCore;
 use super::core::record::TaskRecord;
 use super::driver::TaskHandle;
 use super::volume_holds::{VolumeHolds, uses_volume};
+use crate::driver::OutputLine;
 use platformd_base::telemetry::{Samples, metrics};
 use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{FileContent, InstanceId, TaskId, TaskState};
@@ -63,6 +64,20 @@ impl AgentView {
     pub fn task(&self, task: &TaskId) -> Option<TaskRecord> {
         let tasks = self.tasks.read();
         tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
+    }
+
+    /// Masks the output of a task, also after a reload has changed its secrets. `None` if the task is unknown.
+    pub(crate) fn masker(self: &Arc<Self>, task: &TaskId) -> Option<impl FnMut(&mut [OutputLine]) + use<>> {
+        let (view, task) = (Arc::clone(self), task.without_container());
+        let read = move || view.tasks.read().get(&task).map(TaskRecord::secrets);
+        let mut secrets = read()?;
+        let mut mask = secrets.mask();
+        Some(move |lines: &mut [OutputLine]| {
+            if let Some(changed) = read().filter(|now| *now != secrets) {
+                (mask, secrets) = (changed.mask(), changed);
+            }
+            lines.iter_mut().for_each(|line| line.text = mask.apply(std::mem::take(&mut line.text)));
+        })
     }
 
     /// The task that has, or had, the process, the output and the sandbox of `task`: its executor, or else itself.

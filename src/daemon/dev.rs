@@ -115,7 +115,7 @@ impl Datacenter {
         let dns = dns::bind(settings.dns.clone()).await?;
         let ingress = ingress::resume(&settings.ingress, &settings.data_dir).await;
         let client = |listen| {
-            runtimes::proxy_client(&settings.data_dir, listen, ingress, settings.first_address().into())
+            runtimes::proxy_client(&settings.data_dir, listen, ingress, /* closes_ports */ false)
         };
         let proxy = settings.proxy.map(client).transpose()?.map(RunningProxy::start);
         let dns_address = dns.as_ref().and_then(BoundDns::address);

@@ -256,7 +256,12 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let proxy = settings
         .proxy
         .map(|listen| {
-            runtimes::proxy_client(&settings.data_dir, listen, settings.ingress.clone(), publish_on)
+            runtimes::proxy_client(
+                &settings.data_dir,
+                listen,
+                settings.ingress.clone(),
+                /* closes_ports */ true,
+            )
         })
         .transpose()?;
     let agent_dns = settings.dns.as_ref().map(|dns| AgentDns::new(dns, proxy.as_ref()));
@@ -312,8 +317,13 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         tracing::warn!(reason, "this agent runs no Compose projects");
     }
     let peer = projects.peer_port.map(|port| SocketAddr::new(publish_on, port));
+    let firewall_problem = match &proxy {
+        Some(proxy) => proxy.firewall_obstacle().await,
+        None => Some(crate::agent::NO_PROXY_PROBLEM.to_owned()),
+    };
     let agent_settings = AgentSettings {
         projects,
+        firewall_problem,
         security,
         http: http.address.to_string(),
         ip_address: own_address.map(|address| address.to_string()),

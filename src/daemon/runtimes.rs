@@ -228,6 +228,7 @@ pub(super) fn settings(
         attributes: crate::domain::Attributes::new(),
         has_docker: false,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id,
@@ -242,19 +243,13 @@ pub(super) fn proxy_client(
     dir: &Path,
     listen: IpAddr,
     ingress: IngressSettings,
-    publish_on: IpAddr,
+    closes_ports: bool,
 ) -> Result<Arc<ProxyClient>, ExitError> {
     let paths = std::env::current_exe().and_then(|program| Ok((program, dir.canonicalize()?)));
     let (program, dir) = paths.map_err(|error| {
         ExitError::new(exit_code::FAILED, format!("cannot start the traffic proxy: {error}; use --proxy off"))
     })?;
-    Ok(ProxyClient::new(ProxySettings {
-        dir,
-        listen,
-        ingress,
-        publishes_ports: !publish_on.is_loopback(),
-        program,
-    }))
+    Ok(ProxyClient::new(ProxySettings { dir, listen, ingress, closes_ports, program }))
 }
 
 /// Sends the output of the agent's tasks to `own`, or else to the sink of the cluster, until `shutdown`.

@@ -183,6 +183,7 @@ impl Agent {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: Level::LATEST,
             refuses_processes: false,
+            firewall_problem: None,
             projects: Default::default(),
             architecture: None,
         };

@@ -409,6 +409,7 @@ pub fn add_agent(
                 attributes: Attributes::new(),
                 has_docker: true,
                 refuses_processes: false,
+                firewall_problem: None,
                 projects: Default::default(),
                 volume_retention: platformd::domain::VOLUME_RETENTION,
                 version: "simulated".to_owned(),

@@ -46,6 +46,7 @@ pub(crate) fn an_agent(boot: &str) -> AgentInfo {
         version: String::new(),
         level: platformd_core::domain::Level::LATEST,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         architecture: None,
     }

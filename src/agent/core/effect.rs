@@ -175,7 +175,7 @@ pub(crate) enum Effect {
         handle: TaskHandle,
         responses: Vec<FailedResponse>,
         /// The task may be removed before its output has been read.
-        mask: super::secret_mask::SecretMask,
+        secrets: crate::secret_mask::TaskSecrets,
     },
     /// Removes the files or the container of an ended task.
     RemoveTask(TaskHandle),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::executors::ExecutorProgress;
 use crate::driver_types::TaskHandle;
-use platformd_core::domain::{TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
+use platformd_core::domain::{FileContent, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
 use platformd_core::protocol::{StatusUpdate, TaskReport};
 
 /// Maximum number of unacknowledged updates of a task whose executor sends them.
@@ -37,6 +37,9 @@ pub struct TaskRecord {
     pub stop: Option<String>,
     #[serde(default, skip_serializing_if = "ExecutorProgress::is_default")]
     pub progress: ExecutorProgress,
+    /// The values of secrets that a reload has replaced or brought.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reloaded_secrets: Vec<FileContent>,
 }
 
 /// Reads the reason as a text, or as the enum that release fcb3dba stored.
@@ -74,6 +77,7 @@ impl TaskRecord {
             unacknowledged: VecDeque::new(),
             stop: None,
             progress: ExecutorProgress::default(),
+            reloaded_secrets: Vec::new(),
         }
     }
 

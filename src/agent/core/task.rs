@@ -264,8 +264,12 @@ impl Task {
         if exit.is_some() && state != TaskState::Lost && (self.record.stop.is_none() || is_unhealthy) {
             let responses = std::mem::take(&mut self.failed_responses).into_iter();
             let responses = responses.map(|(check, body)| FailedResponse { check, body }).collect();
-            let mask = super::secret_mask::SecretMask::of(&self.record.launch);
-            batch.act(Effect::CollectEvidence { handle: self.record.handle_or_id_only(), responses, mask });
+            let secrets = self.record.secrets();
+            batch.act(Effect::CollectEvidence {
+                handle: self.record.handle_or_id_only(),
+                responses,
+                secrets,
+            });
         }
     }
 
@@ -286,7 +290,9 @@ impl Task {
     pub(crate) fn remove_if_ended(&mut self, batch: &mut EffectBatch) {
         if self.record.is_ended() && !self.is_removing {
             self.is_removing = true;
-            batch.act(Effect::RemoveTask(self.record.handle_or_id_only()));
+            // The launch of an orphan is unknown.
+            let secrets = (!self.record.launch.app.is_empty()).then(|| self.record.secrets());
+            batch.act(Effect::RemoveTask(self.record.handle_or_id_only().with_secrets(secrets.as_ref())));
         }
     }
 

@@ -15,9 +15,11 @@ const SIGNAL_DELAY: Duration = Duration::from_secs(5);
 impl Task {
     /// Does nothing unless `launch` is newer than every configuration received so far.
     pub(crate) fn reload(&mut self, launch: TaskLaunch, batch: &mut EffectBatch) {
-        // An earlier release has started the task.
-        if self.record.launch.guarded_ports != launch.guarded_ports {
-            self.record.launch.guarded_ports.clone_from(&launch.guarded_ports);
+        // The task has started under an earlier release, or before the agent had a firewall.
+        let known = &mut self.record.launch;
+        if (&known.private_ports, &known.guarded_ports) != (&launch.private_ports, &launch.guarded_ports) {
+            known.private_ports.clone_from(&launch.private_ports);
+            known.guarded_ports.clone_from(&launch.guarded_ports);
             batch.save(self.record.task());
         }
         self.set_trial(launch.data_trial, batch);
@@ -26,6 +28,9 @@ impl Task {
         }
         let latest = self.newer_launch.as_deref().unwrap_or(&self.record.launch);
         if launch.reload_index > latest.reload_index {
+            if self.record.remember_secrets(&launch) {
+                batch.save(self.record.task());
+            }
             self.newer_launch = Some(Box::new(launch));
             self.send_reload(batch);
         }

@@ -72,7 +72,7 @@ impl CombinedDriver {
         let Some(kept) = &self.ended_output else { return };
         // An earlier attempt to remove the task may have saved the output.
         let Ok(output) = driver.output(handle, OutputRange::default()).await else { return };
-        if let Err(error) = kept.save(&handle.task, output, driver.output_kept_since(handle)).await {
+        if let Err(error) = kept.save(handle, output, driver.output_kept_since(handle)).await {
             tracing::warn!(task = %handle.task, %error, "failed to keep the output of an ended task");
         }
     }

@@ -1,9 +1,10 @@
 //! Keeps the output of tasks that have ended, so that `platformd logs` shows their past and why they ended.
 
 pub(crate) mod history;
+pub(crate) mod secrets;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::task_dir::task_dir;
-use super::{OutputLine, OutputRange, OutputStream};
+use super::{OutputLine, OutputRange, OutputStream, TaskHandle};
 use platformd_base::env;
 use platformd_core::domain::{TaskId, Timestamp};
 
@@ -54,7 +55,7 @@ impl KeptOutput {
     /// Saves the end of a task's output, and deletes the output of older tasks.
     pub(super) async fn save(
         &self,
-        task: &TaskId,
+        TaskHandle { task, secrets, .. }: &TaskHandle,
         mut output: OutputStream,
         kept_since: impl Future<Output = Option<Timestamp>>,
     ) -> io::Result<()> {
@@ -62,9 +63,14 @@ impl KeptOutput {
         let share = usize::try_from(self.bytes_max / TASK_SHARE_DIVISOR).unwrap_or(usize::MAX);
         let mut end =
             EndOfOutput { bytes_max: share.clamp(TASK_BYTES_MIN, TASK_BYTES_MAX), ..EndOfOutput::default() };
+        let (mask, mut found) =
+            (secrets.as_ref().map(crate::secret_mask::TaskSecrets::mask), BTreeSet::new());
         let read = async {
             while let Some(lines) = output.next().await.transpose()? {
-                lines.iter().for_each(|line| end.push(line));
+                for line in &lines {
+                    found.extend(mask.iter().flat_map(|mask| mask.find(&line.text)).map(<[u8]>::to_vec));
+                    end.push(line);
+                }
             }
             io::Result::Ok(())
         };
@@ -73,6 +79,9 @@ impl KeptOutput {
         // Short output was not rotated, which saves most tasks a call of the engine.
         let rotated_at = if end.bytes > PART_BYTES { kept_since.await } else { None };
         end.mark_gaps(rotated_at, result.is_ok());
+        if mask.is_some() {
+            end.parts.push_front(self::secrets::first_line(&found));
+        }
         let kept = self.clone();
         let path = self.path(task)?;
         let write = move || {
@@ -114,12 +123,8 @@ impl KeptOutput {
     /// The output of all containers of a pod, sorted by time.
     fn read_pod(&self, pod: &TaskId) -> io::Result<Option<Vec<OutputLine>>> {
         let mut lines = None;
-        for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let container = entry.file_name().to_str().and_then(|name| TaskId::new(name).pod());
-            if container.as_ref() == Some(pod) {
-                let text = Bytes::from(std::fs::read(entry.path())?);
-                lines.get_or_insert_with(Vec::new).extend(decode(&text));
-            }
+        for file in pod_files(&self.dir, pod) {
+            lines.get_or_insert_with(Vec::new).extend(decode(&Bytes::from(std::fs::read(file)?)));
         }
         lines.iter_mut().for_each(|lines| lines.sort_by_key(|line| line.at));
         Ok(lines)
@@ -182,6 +187,12 @@ impl KeptOutput {
         }
         Ok(())
     }
+}
+
+fn pod_files(dir: &Path, pod: &TaskId) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let pod_of = |entry: &std::fs::DirEntry| TaskId::new(entry.file_name().to_str()?).pod();
+    entries.filter(move |entry| pod_of(entry).as_ref() == Some(pod)).map(|entry| entry.path())
 }
 
 /// The last `bytes_max` of an output, encoded.
@@ -310,7 +321,7 @@ mod tests {
             line(13, "end"),
         ];
         let task = a_task("web", 1);
-        kept.save(&task, stream(lines.clone()), async { None }).await.unwrap();
+        kept.save(&TaskHandle::new(task.clone()), stream(lines.clone()), async { None }).await.unwrap();
         assert_eq!(read(&kept, &task, OutputRange::default()).await.unwrap(), lines);
         let since = OutputRange { since: Some(Timestamp::from_millis(12)), ..OutputRange::default() };
         assert_eq!(read(&kept, &task, since).await.unwrap(), lines[2..]);
@@ -324,7 +335,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
         let (task, unknown, lines) = (a_task("web", 1), a_task("web", 2), vec![line(10, "kept\n")]);
-        kept.save(&task, stream(lines.clone()), async { None }).await.unwrap();
+        kept.save(&TaskHandle::new(task.clone()), stream(lines.clone()), async { None }).await.unwrap();
         let check = async |task: &TaskId, output: OutputStream| {
             let output = kept.clone().with_kept_fallback(task.clone(), OutputRange::default(), output);
             output.map(|part| part.map_err(|error| error.to_string())).collect::<Vec<_>>().await
@@ -341,13 +352,17 @@ mod tests {
     async fn keeps_latest_output_of_each_app_when_over_budget() {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().join("output"), 20 * 4096);
-        kept.save(&a_task("calm", 1), stream(vec![line(1, "x\n")]), async { None }).await.unwrap();
+        kept.save(&TaskHandle::new(a_task("calm", 1)), stream(vec![line(1, "x\n")]), async { None })
+            .await
+            .unwrap();
         for attempt in 0..40 {
             // Files are ordered by their time, which has a limited resolution.
             tokio::time::sleep(Duration::from_millis(5)).await;
-            kept.save(&a_task("crashes", attempt), stream(vec![line(1, "x\n")]), async { None })
-                .await
-                .unwrap();
+            kept.save(&TaskHandle::new(a_task("crashes", attempt)), stream(vec![line(1, "x\n")]), async {
+                None
+            })
+            .await
+            .unwrap();
         }
         let count = std::fs::read_dir(&kept.dir).unwrap().count();
         assert!((1 + TASKS_PER_APP..=20).contains(&count), "{count}");
@@ -357,7 +372,7 @@ mod tests {
         let notes = |path: &str| {
             let selection =
                 crate::past_lines::Selection { path: path.to_owned(), filter: Default::default() };
-            let lines = history::sources(&kept.dir, &selection).into_iter().flatten();
+            let lines = history::sources(&kept.dir, &selection, false).into_iter().flatten();
             lines.filter(|line| line.text.ends_with(b"was deleted]\n")).count()
         };
         assert_eq!((notes("/crashes"), notes("/calm")), (1, 0));
@@ -368,7 +383,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
         let save = async |attempt| {
-            kept.save(&a_task("web", attempt), stream(Vec::new()), async { None }).await.unwrap();
+            kept.save(&TaskHandle::new(a_task("web", attempt)), stream(Vec::new()), async { None })
+                .await
+                .unwrap();
         };
         for attempt in 0..10 {
             save(attempt).await;
@@ -382,13 +399,37 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn masks_kept_output_without_storing_other_secrets_and_withholds_it_if_they_are_unknown() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
+        let values =
+            ["printed", "never-printed"].map(|it| platformd_core::domain::FileContent::new(it.as_bytes()));
+        let all = crate::secret_mask::TaskSecrets(values.to_vec());
+        for (task, known) in [(a_task("web", 1).of_container("a"), Some(&all)), (a_task("old", 1), None)] {
+            let handle = TaskHandle::new(task).with_secrets(known);
+            kept.save(&handle, stream(vec![line(1, "is printed\n")]), async { None }).await.unwrap();
+        }
+        assert_eq!(secrets::of_task(&kept.dir, &a_task("web", 1)).unwrap().0, values[..1]);
+        assert_eq!(secrets::of_task(&kept.dir, &a_task("old", 1)), None);
+        let texts = |path: &str, is_masked| {
+            let selection =
+                crate::past_lines::Selection { path: path.to_owned(), filter: Default::default() };
+            Vec::from_iter(
+                history::sources(&kept.dir, &selection, is_masked).into_iter().flatten().map(|it| it.text),
+            )
+        };
+        assert_eq!([texts("/web", true), texts("/web", false)], [["is ***\n"], ["is printed\n"]]);
+        assert_eq!(texts("/old", true), ["[only a deployer may read this output]"]);
+    }
+
+    #[tokio::test]
     async fn keeps_only_end_of_long_output() {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().join("output"), 16 << 20);
         let task = TaskId::new("a");
         let mut lines = vec![line(1, &"x".repeat(1000)); 10_000];
         lines.push(line(2, "end"));
-        kept.save(&task, stream(lines), async { None }).await.unwrap();
+        kept.save(&TaskHandle::new(task.clone()), stream(lines), async { None }).await.unwrap();
         let size = std::fs::metadata(kept.path(&task).unwrap()).unwrap().len();
         assert!(size < 2 * TASK_BYTES_MIN as u64, "{size}");
         assert_eq!(kept.kept_since(&task).await, Some(Timestamp::from_millis(1)));

@@ -47,7 +47,7 @@ pub(super) async fn run(
 
 /// Returns when the task has ended and all of its output is in the buffer.
 async fn follow(
-    view: &AgentView,
+    view: &Arc<AgentView>,
     driver: &dyn TaskDriver,
     buffer: &Buffer,
     handle: TaskHandle,
@@ -56,6 +56,7 @@ async fn follow(
 ) {
     let instance = handle.task.parts().map_or_else(String::new, |(instance, _)| instance.to_string());
     let source = Arc::new(Source { app, instance });
+    let Some(mut mask) = view.masker(&handle.task) else { return };
     let mut nanos = 0;
     loop {
         // Checked before reading, so that the task's last output is not missed.
@@ -64,7 +65,8 @@ async fn follow(
         match driver.output(&handle, range).await {
             Ok(mut output) => {
                 let mut last = Timestamp::default();
-                while let Some(Ok(lines)) = output.next().await {
+                while let Some(Ok(mut lines)) = output.next().await {
+                    mask(&mut lines);
                     for line in lines {
                         last = line.at.unwrap_or(last);
                         let next = Some(last.plus(MILLISECOND));

@@ -7,6 +7,7 @@
 //! agent is down.
 
 mod direct;
+mod projects;
 mod reload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +35,8 @@ use super::project_rules::{ClosedPorts, ProjectPorts, ProjectRules, project_brid
 use super::{ResolverClient, netlink};
 use crate::{PortsAndAddresses, PrivatePorts};
 use platformd_base::env;
-use platformd_base::env::bridges::{attached_networks, container_bridges};
-use platformd_core::domain::fingerprint;
+use platformd_base::env::bridges::container_bridges;
+use platformd_core::domain::{AppId, fingerprint};
 
 /// Exists while the table may exist.
 const MARKER_FILE: &str = "proxy.firewall";
@@ -144,8 +145,8 @@ fn route_metric(table: &str) -> u32 {
 
 pub(super) struct Firewall {
     dir: PathBuf,
-    /// Without published ports, only the networks of projects need rules.
-    publishes_ports: bool,
+    /// Otherwise only the networks of projects need rules.
+    closes_ports: bool,
     marker: PathBuf,
     guard_file: PathBuf,
     /// Differs between the agents of one machine.
@@ -168,8 +169,8 @@ struct FirewallState {
     trusted: Option<BTreeSet<IpNet>>,
     /// The addresses of each of `hosts`.
     resolved: BTreeMap<String, Vec<IpNet>>,
-    /// By project. `None` until the agent has routes.
-    project_ports: Option<BTreeMap<String, ProjectPorts>>,
+    /// `None` until the agent has routes.
+    project_ports: Option<BTreeMap<AppId, ProjectPorts>>,
     guards_ports: bool,
     /// Of the latest attempt to write the table.
     error: Option<String>,
@@ -178,16 +179,16 @@ struct FirewallState {
 }
 
 impl Firewall {
-    pub(super) fn new(dir: &Path, publishes_ports: bool, resolver: Arc<ResolverClient>) -> Self {
+    pub(super) fn new(dir: &Path, closes_ports: bool, resolver: Arc<ResolverClient>) -> Self {
         let table = format!("platformd_{:x}", fingerprint(dir.as_os_str().as_encoded_bytes()));
         let (marker, guard_file) = (dir.join(MARKER_FILE), dir.join(GUARD_FILE));
         let state = Mutex::new(FirewallState {
-            guards_ports: publishes_ports && guard_file.exists(),
+            guards_ports: closes_ports && guard_file.exists(),
             ..FirewallState::default()
         });
         Self {
             dir: dir.to_owned(),
-            publishes_ports,
+            closes_ports,
             marker,
             guard_file,
             table,
@@ -205,7 +206,7 @@ impl Firewall {
     }
 
     pub(super) fn set_ports(&self, ports: PrivatePorts) {
-        let ports = if self.publishes_ports { ports } else { PrivatePorts::default() };
+        let ports = if self.closes_ports { ports } else { PrivatePorts::default() };
         if self.state().ports.replace(ports.clone()) != Some(ports) {
             self.changed.notify_one();
         }
@@ -213,11 +214,11 @@ impl Firewall {
 
     pub(super) fn set_hosts(&self, hosts: Vec<String>, guards_ports: bool) {
         let mut state = self.state();
-        (state.hosts, state.guards_ports) = (Some(hosts), guards_ports);
+        (state.hosts, state.guards_ports) = (Some(hosts), guards_ports && self.closes_ports);
         self.changed.notify_one();
     }
 
-    pub(super) fn set_project_ports(&self, ports: Option<BTreeMap<String, ProjectPorts>>) {
+    pub(super) fn set_project_ports(&self, ports: Option<BTreeMap<AppId, ProjectPorts>>) {
         let mut state = self.state();
         if state.project_ports != ports {
             state.project_ports = ports;
@@ -239,8 +240,23 @@ impl Firewall {
             .map(drop)
     }
 
+    /// Whether this process could close a port. Changes nothing.
+    pub(super) async fn check_guard(&self) -> io::Result<()> {
+        let private = PortsAndAddresses { host_ports: [1].into(), ..PortsAndAddresses::default() };
+        run_nft(&["--check"], &FirewallRules { private, ..FirewallRules::default() }.script(&self.table))
+            .await
+            .map(drop)
+    }
+
+    /// Returns once the private ports are closed.
+    pub(super) async fn protect(&self) -> io::Result<()> {
+        if self.closes_ports { self.write().await } else { Ok(()) }
+    }
+
     pub(super) fn project_problem(&self) -> Option<String> {
-        let Some(error) = self.state().error.clone() else { return self.engine_problem() };
+        let Some(error) = self.state().error.clone() else {
+            return self.barrier_problem().or_else(|| self.engine_problem());
+        };
         let projects = self.rules()?.0.projects;
         let effect = if projects.closed != ClosedPorts::default() {
             "can reach the private ports of other projects"
@@ -254,7 +270,8 @@ impl Firewall {
 
     pub(super) fn problem(&self) -> Option<String> {
         let state = self.state();
-        let error = state.error.as_ref().filter(|_| state.guards_ports)?;
+        let has_private_ports = state.ports.as_ref().is_some_and(|it| !it.always.host_ports.is_empty());
+        let error = state.error.as_ref().filter(|_| state.guards_ports || has_private_ports)?;
         Some(format!(
             "the ports of its tasks are open to all: {error}; install nftables, and run the agent as root"
         ))
@@ -323,53 +340,12 @@ impl Firewall {
         let networks = container_bridges().into_iter().map(|(_, network)| network).chain(served).collect();
         let direct = self.direct_routes(&mut state.direct);
         let projects = ProjectRules { direct, ..self.project_rules(&state, &networks) };
+        // An app of a project becomes internal without new tasks.
+        private.host_ports.extend(&projects.closed.local_ports);
         Some((
             FirewallRules { private, trusted: state.trusted.clone(), networks, projects },
             state.guards_ports,
         ))
-    }
-
-    /// `networks` are those of all containers on this host.
-    fn project_rules(&self, state: &FirewallState, networks: &BTreeSet<Ipv4Net>) -> ProjectRules {
-        let (projects, local_tasks) = self.resolver.projects();
-        let bridges = projects.keys().map(|it| (project_bridge(&self.dir, it), ClosedPorts::default()));
-        let mut rules = ProjectRules { bridges: bridges.collect(), ..ProjectRules::default() };
-        if !self.publishes_ports || networks.is_empty() {
-            return rules;
-        }
-        let is_known = |all: &&BTreeMap<String, ProjectPorts>| all.is_empty() || state.trusted.is_some();
-        let Some(all) = state.project_ports.as_ref().filter(is_known) else {
-            return ProjectRules { keeps_closed: self.marker.exists(), ..rules };
-        };
-        let addresses = |host: &String| {
-            let found = state.resolved.get(host).into_iter().flatten().map(IpNet::addr);
-            found.filter(|address| !address.is_loopback())
-        };
-        for (project, ProjectPorts { service_ports, tasks }) in all {
-            let own = projects
-                .contains_key(project)
-                .then(|| rules.bridges.get_mut(&project_bridge(&self.dir, project)));
-            for closed in own.flatten().into_iter().chain([&mut rules.closed]) {
-                closed.service_ports.extend(service_ports);
-                for task in tasks {
-                    for address in task.ip_address.iter().chain([&task.host]).flat_map(addresses) {
-                        closed.host_ports.extend(task.private_ports.iter().map(|port| (address, *port)));
-                    }
-                    closed
-                        .local_ports
-                        .extend(task.private_ports.iter().filter(|_| local_tasks.contains_key(&task.task)));
-                }
-            }
-        }
-        if !all.is_empty() {
-            let is_machine = |host: &&String| host.parse::<IpNet>().is_err();
-            rules.machines = state.resolved.keys().filter(is_machine).flat_map(addresses).collect();
-            let bridges = attached_networks().into_iter().filter(|(_, network)| networks.contains(network));
-            let is_other =
-                |name: &String| !rules.bridges.contains_key(name) && !name.contains(['"', '*', '\\']);
-            rules.other_bridges = bridges.map(|(name, _)| name).filter(is_other).collect();
-        }
-        rules
     }
 
     /// A cluster that guards ports learns whether `nft` works before the first task needs it.

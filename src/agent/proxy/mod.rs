@@ -3,6 +3,7 @@
 //! The agent finds the proxy of an earlier run by its socket. If the proxy ends, the agent starts another one, which
 //! gets the current routing table.
 
+mod barriers;
 mod container_sockets;
 mod direct_routes;
 mod firewall;
@@ -85,8 +86,8 @@ pub struct ProxySettings {
     /// Address on which the proxy listens for service ports.
     pub listen: IpAddr,
     pub ingress: IngressSettings,
-    /// Whether other machines can reach the host ports of containers, so that private ones need a firewall.
-    pub publishes_ports: bool,
+    /// Whether private ports are closed to other machines. Not in `platformd dev`.
+    pub closes_ports: bool,
     /// The platformd binary, which is run as `platformd proxy`.
     pub program: PathBuf,
 }
@@ -171,8 +172,7 @@ fn peer_process(stream: &UnixStream) -> Option<ProcessIdentity> {
 impl ProxyClient {
     pub fn new(settings: ProxySettings) -> Arc<Self> {
         let resolver = Arc::new(ResolverClient::new(&settings.dir));
-        let firewall =
-            Arc::new(Firewall::new(&settings.dir, settings.publishes_ports, Arc::clone(&resolver)));
+        let firewall = Arc::new(Firewall::new(&settings.dir, settings.closes_ports, Arc::clone(&resolver)));
         Arc::new(Self {
             projects: Arc::new(ProjectNetworks::new(
                 &settings.dir,
@@ -197,6 +197,12 @@ impl ProxyClient {
 
     pub fn projects(&self) -> &Arc<ProjectNetworks> {
         &self.projects
+    }
+
+    /// Why this host cannot close ports to other machines, and what to do.
+    pub async fn firewall_obstacle(&self) -> Option<String> {
+        let error = self.firewall.check_guard().await.err()?;
+        Some(format!("{error}; install nftables, and start the agent again as root"))
     }
 
     /// Host at which this machine reaches the service ports.
@@ -267,7 +273,7 @@ impl ProxyClient {
                     let resolver = resolver_socket(&self.settings.dir.join(SOCKET_FILE));
                     let error = tokio::select! {
                         error = self.serve(stream) => error,
-                        never = self.resolver.run(&resolver) => match never {},
+                        never = self.resolver.run(&resolver, &self.firewall) => match never {},
                     };
                     if let Some(process) = process.filter(|_| error.kind() == io::ErrorKind::TimedOut) {
                         process_identity::kill(process.pid);
@@ -442,9 +448,6 @@ impl ProxyClient {
         if has_apps {
             self.firewall.set_apps(table.project_apps());
         }
-        if !self.settings.publishes_ports {
-            return;
-        }
         if let Some((hosts, guards_ports)) = has_hosts.then(|| table.cluster_hosts()).flatten() {
             self.firewall.set_hosts(hosts, guards_ports);
         }
@@ -529,11 +532,7 @@ impl HostProxy for ProxyClient {
     }
 
     fn protect_private_ports(&self) -> BoxFuture<'_, io::Result<()>> {
-        if self.settings.publishes_ports {
-            self.firewall.write().boxed()
-        } else {
-            std::future::ready(Ok(())).boxed()
-        }
+        self.firewall.protect().boxed()
     }
 
     fn listening_ports(&self) -> PortRanges {

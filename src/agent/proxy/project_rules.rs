@@ -10,6 +10,7 @@ use std::path::Path;
 
 use tokio::time::Instant;
 
+use super::barriers::Barriers;
 use super::direct_routes::{DirectRoute, DirectRoutes, Target, TcpPath};
 use platformd_base::env::bridges::PROJECT_BRIDGE_PREFIX;
 use platformd_core::domain::PROJECT_ADDRESSES;
@@ -28,7 +29,7 @@ pub fn project_bridge(dir: &Path, project: &str) -> String {
     format!("{PROJECT_BRIDGE_PREFIX}{id}")
 }
 
-/// The private ports of a project, as the leader has sent them.
+/// The private ports of an app of a project, as the leader has sent them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct ProjectPorts {
     pub(super) service_ports: Vec<u16>,
@@ -49,6 +50,8 @@ pub struct ProjectRules {
     pub other_bridges: BTreeSet<String>,
     /// `None` if the kernel lacks what they need.
     pub direct: Option<DirectRoutes>,
+    /// By bridge. `None` keeps those that the table has, because the agent does not know the apps yet.
+    pub barriers: Option<BTreeMap<String, Barriers>>,
 }
 
 /// The rules for direct routes, by chain.
@@ -71,7 +74,7 @@ pub struct ClosedPorts {
 
 impl ClosedPorts {
     /// The conditions of nftables that match packets to these ports.
-    fn conditions(&self, machines: &BTreeSet<IpAddr>) -> Vec<String> {
+    pub(super) fn conditions(&self, machines: &BTreeSet<IpAddr>) -> Vec<String> {
         let mut all = Vec::new();
         all.extend(
             set(self.local_ports.iter()).map(|ports| format!("th dport {ports} fib daddr type local")),
@@ -132,6 +135,10 @@ impl ProjectRules {
         chain("project_bridges", "type filter hook forward priority -10", forward);
         if !self.keeps_closed {
             chain("project_ports", "type filter hook prerouting priority -140", self.isolation());
+        }
+        if let Some(barriers) = &self.barriers {
+            let rules = barriers.iter().flat_map(|(bridge, it)| it.rules(bridge, &self.machines)).collect();
+            chain("project_barriers", "type filter hook prerouting priority -145", rules);
         }
         script
     }
@@ -206,7 +213,7 @@ impl ProjectRules {
 }
 
 /// `None` if it would be empty, which nftables does not allow.
-fn set(elements: impl Iterator<Item = impl ToString>) -> Option<String> {
+pub(super) fn set(elements: impl Iterator<Item = impl ToString>) -> Option<String> {
     let elements: Vec<String> = elements.map(|it| it.to_string()).collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }

@@ -16,6 +16,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::firewall::Firewall;
 use crate::ProjectTasks;
 use crate::storage::checksummed_file;
 use platformd_base::env;
@@ -235,9 +236,9 @@ impl ResolverClient {
     }
 
     /// Keeps the resolver of the running proxy up to date.
-    pub(super) async fn run(&self, socket: &Path) -> Infallible {
+    pub(super) async fn run(&self, socket: &Path, firewall: &Firewall) -> Infallible {
         loop {
-            let Err(error) = self.exchange(socket).await;
+            let Err(error) = self.exchange(socket, firewall).await;
             tracing::debug!(%error, "lost the resolver for containers");
             // The proxy may be restarting, or be of a version without a resolver.
             sleep(RETRY_DELAY).await;
@@ -245,13 +246,18 @@ impl ResolverClient {
         }
     }
 
-    async fn exchange(&self, socket: &Path) -> io::Result<Infallible> {
+    async fn exchange(&self, socket: &Path, firewall: &Firewall) -> io::Result<Infallible> {
         let mut resolver = Connection::local(UnixStream::connect(socket).await?);
         self.state.lock().status = ResolverStatus::Unconfirmed;
-        let mut has_catalog = false;
+        let (mut has_catalog, mut tasks) = (false, None);
         loop {
             let update = self.next_update(has_catalog);
             has_catalog |= update.catalog.is_some();
+            // A new container waits for its first answer. Its connections must then pass the barriers.
+            if std::mem::replace(&mut tasks, update.project_tasks.clone()) != tasks && firewall.has_barriers()
+            {
+                let _logged = firewall.write().await;
+            }
             let networks = update.networks.clone();
             resolver.send(&ResolverRequest::Apply(update)).await?;
             let Some(ResolverResponse::Applied(failures)) = resolver.receive().await? else {

@@ -71,17 +71,17 @@ impl RouteTable {
         Some((self.ingress.cluster_hosts.clone()?, self.ingress.guards_ports))
     }
 
-    /// The private ports of each project that has any. `None` without a table.
-    pub(super) fn project_ports(&self) -> Option<BTreeMap<String, ProjectPorts>> {
+    /// The private ports of each app of a project that has any. `None` without a table.
+    pub(super) fn project_ports(&self) -> Option<BTreeMap<AppId, ProjectPorts>> {
         self.fence.as_ref()?;
-        let mut all: BTreeMap<String, ProjectPorts> = BTreeMap::new();
+        let mut all: BTreeMap<AppId, ProjectPorts> = BTreeMap::new();
         for service in self.services.values().filter(|it| it.exposure.is_private && it.exposure.is_of_project)
         {
-            all.entry(service.app.parent().to_owned()).or_default().service_ports.push(service.service_port);
+            all.entry(service.app.clone()).or_default().service_ports.push(service.service_port);
         }
         for app in self.projects.apps.values() {
             for task in app.tasks.iter().filter(|task| !task.private_ports.is_empty()) {
-                all.entry(app.app.parent().to_owned()).or_default().tasks.push(task.clone());
+                all.entry(app.app.clone()).or_default().tasks.push(task.clone());
             }
         }
         Some(all)

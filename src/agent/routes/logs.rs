@@ -12,7 +12,6 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, st
 use serde::Deserialize;
 
 use super::{Context, not_found};
-use crate::core::secret_mask::SecretMask;
 use crate::driver::{DriverError, OutputLine, OutputRange, TaskHandle, deletion_note};
 use platformd_core::domain::TaskId;
 use platformd_core::protocol::logs::LineFilter;
@@ -48,10 +47,11 @@ pub(super) async fn stream(
         };
     let task = context.view.executor_or_task(&TaskId::new(id.as_str()));
     let record = context.view.task(&task);
-    let mask = record.as_ref().filter(|_| range.masked).map(|record| SecretMask::of(&record.launch));
-    if range.masked && mask.is_none() {
-        return not_found(format!("the secrets of task {id:?} are no longer known; omit 'masked'"));
-    }
+    let mask = if range.masked { Some(masker(&context, &task).await) } else { None };
+    let mut mask = match mask.transpose() {
+        Ok(mask) => mask,
+        Err(text) => return not_found(text),
+    };
     // The output of the latest tasks is kept for some time after they were removed.
     let removed = || TaskHandle::new(task);
     let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
@@ -74,6 +74,8 @@ pub(super) async fn stream(
     match context.driver.output(&handle, range).await {
         Ok(output) => {
             let select = move |mut lines: Vec<OutputLine>| {
+                // First, or `grep` would find a secret.
+                mask.iter_mut().for_each(|mask| mask(&mut lines));
                 lines.retain(|line| filter.matches(line.at, &line.text));
                 lines
             };
@@ -85,14 +87,7 @@ pub(super) async fn stream(
             };
             let output = stream::iter(note.map(|line| Ok(vec![line]))).chain(output);
             let mut unfinished = None;
-            let mut format = move |lines: &[OutputLine]| {
-                let bytes = format_lines(lines, with_times, &mut unfinished);
-                let Some(mask) = &mask else { return bytes };
-                let mut text = String::from_utf8_lossy(&bytes).into_owned();
-                mask.apply(&mut text);
-                text.into()
-            };
-            let text = output.map(move |lines| lines.map(|lines| format(&lines)));
+            let text = output.map_ok(move |lines| format_lines(&lines, with_times, &mut unfinished));
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
         }
         Err(DriverError::Missing) => {
@@ -100,6 +95,28 @@ pub(super) async fn stream(
         }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
+}
+
+type Masker = Box<dyn FnMut(&mut [OutputLine]) + Send>;
+
+/// The error is a message for users.
+async fn masker(context: &Context, task: &TaskId) -> Result<Masker, String> {
+    if let Some(masker) = context.view.masker(task) {
+        return Ok(Box::new(masker));
+    }
+    #[cfg(not(feature = "sim"))]
+    {
+        let (dir, task) = (context.tasks_dir.with_file_name(crate::driver::KEPT_OUTPUT_DIR), task.clone());
+        let read = move || crate::driver::kept_output::secrets::of_task(&dir, &task);
+        if let Some(mask) = platformd_base::env::blocking(read).await.map(|secrets| secrets.mask()) {
+            let apply = move |line: &mut OutputLine| line.text = mask.apply(std::mem::take(&mut line.text));
+            return Ok(Box::new(move |lines| lines.iter_mut().for_each(&apply)));
+        }
+    }
+    Err(format!(
+        "the output of task {:?} is not on this agent, or only a deployer may read it",
+        task.as_str()
+    ))
 }
 
 /// `unfinished` is the previous line if it had no line break.

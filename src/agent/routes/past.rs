@@ -38,6 +38,8 @@ pub(super) struct PastQuery {
     since: Option<String>,
     until: Option<String>,
     grep: Option<String>,
+    /// Whether to hide the secrets of tasks.
+    masked: bool,
 }
 
 impl PastQuery {
@@ -62,9 +64,9 @@ pub(super) async fn ended_output(
         sleep(POLL_INTERVAL).await;
         ending.retain(|record| context.view.task(record.task()).is_some());
     }
-    let dir = context.tasks_dir.with_file_name(KEPT_OUTPUT_DIR);
+    let (dir, is_masked) = (context.tasks_dir.with_file_name(KEPT_OUTPUT_DIR), query.masked);
     respond(&PastQuery { follow: false, ..query }, move || {
-        let mut sources = history::sources(&dir, &selection);
+        let mut sources = history::sources(&dir, &selection, is_masked);
         sources.push(Box::new(ending.into_iter().map(|record| {
             PastLine::new(
                 record.status.at,

@@ -177,7 +177,7 @@ mod tests {
                 dir: dir.path().to_owned(),
                 listen: [127, 0, 0, 1].into(),
                 ingress: IngressSettings::default(),
-                publishes_ports: false,
+                closes_ports: false,
                 program: PathBuf::new(),
             });
             let copy = TrafficCopy::new(dir.path(), Some(proxy.clone()), None, clock.clone());

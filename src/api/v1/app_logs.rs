@@ -21,12 +21,13 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use self::group::Group;
 use super::{agent_client, logs};
+use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::headers::warn;
 use crate::route::Resource;
-use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
+use platformd_core::domain::{AgentInfo, AppId, Level, TaskId, TaskState, Timestamp};
 use platformd_core::policy::gate::Gate;
 use platformd_core::state::ClusterState;
 
@@ -45,6 +46,7 @@ type Lines = BoxStream<'static, Result<Line, axum::Error>>;
 
 pub(crate) async fn stream(
     State(context): State<Context>,
+    Admitted(caller): Admitted,
     query: Query,
     Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
@@ -65,9 +67,11 @@ pub(crate) async fn stream(
         None => select_tasks(&view, &app, &query),
     };
     drop(view);
+    let is_masked = logs::is_masked(&caller.access, &query);
     let follower = Follower {
         shown: selected.iter().flat_map(|(tasks, _)| tasks).cloned().collect(),
-        query: logs::agent_query(&query),
+        query: format!("{}&masked={is_masked}", logs::agent_query(&query)),
+        is_masked,
         grep: query.get("grep").map(str::to_owned),
         with_times: query.flag("timestamps", false),
         context,
@@ -167,6 +171,7 @@ struct Follower {
     group: Option<Group>,
     /// Query string of the requests to agents.
     query: String,
+    is_masked: bool,
     grep: Option<String>,
     with_times: bool,
     shown: BTreeSet<TaskId>,
@@ -187,7 +192,10 @@ impl Follower {
     /// The output of ended tasks that are not `shown`, from the agents that have any. Also returns notes.
     async fn open_past(&self) -> (Vec<Lines>, Vec<String>) {
         let request = format!("/v1/ended-output?{}", self.query);
-        let (outputs, notes) = past::ask_agents(&self.context, &self.app, &request, |_| true).await;
+        // Earlier agents would not mask it.
+        let is_asked: fn(&AgentInfo) -> bool =
+            if self.is_masked { |it| it.level >= Level::V0_5 } else { |_| true };
+        let (outputs, notes) = past::ask_agents(&self.context, &self.app, &request, is_asked).await;
         let mut opening = Vec::new();
         for output in outputs {
             let (shown, group, id, with_times) =

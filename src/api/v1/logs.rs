@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::compression::Streaming;
-use platformd_core::domain::TaskId;
+use platformd_core::domain::{Access, AccessRole, TaskId};
 use platformd_core::protocol::logs::LineFilter;
 use platformd_master::service::authorize_output;
 
@@ -46,6 +46,11 @@ pub(super) fn agent_query(query: &Query) -> String {
     encoded.finish()
 }
 
+/// Whether the agents hide the secrets of tasks in their output. A viewer has no choice.
+pub(super) fn is_masked(access: &Access, query: &Query) -> bool {
+    access.role == AccessRole::Viewer || query.flag("masked", false)
+}
+
 /// The agents filter. This reports a mistake once, instead of for each of them.
 pub(super) fn filter(query: &Query) -> Result<LineFilter, ApiError> {
     LineFilter::parse(query.get("since"), query.get("until"), query.get("grep"))
@@ -68,8 +73,8 @@ pub(crate) async fn stream(
     }
     filter(&query)?;
     let with_times = query.flag("timestamps", false);
-    let masked = if query.flag("masked", false) { "&masked=true" } else { "" };
-    let resource = format!("logs?{}&timestamps={with_times}{masked}", agent_query(&query));
+    let masked = is_masked(&caller.access, &query);
+    let resource = format!("logs?{}&timestamps={with_times}&masked={masked}", agent_query(&query));
     let path = agent_client::task_path(&task, &resource);
     let response = agent_client::get_task_resource(&context, &task, &path).await?;
     Ok(continuing(Body::new(response.into_body()).into_data_stream(), permit))

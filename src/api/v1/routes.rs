@@ -445,7 +445,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v1/tasks/{task}/logs", View, logs::stream, "Read the output of a task")
             .scoped(Handler)
             .query(LOG_QUERY)
-            .parameter("masked", FLAG, "Hide the secrets of a running task")
+            .parameter("masked", FLAG, "Hide the secrets of the task, as for a viewer")
             .ok(TEXT)
             .served_by(AnyMaster),
         route("GET /v1/tokens", Admin, tokens::list, "List tokens").query("stale").ok("TokenList"),

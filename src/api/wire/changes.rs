@@ -11,6 +11,7 @@ use platformd_core::api_types::definitions::{
     self, DeployResponse, FieldChange, PlannedAction, PlannedChange, Started, Warning,
 };
 use platformd_core::api_types::error::HazardInfo;
+use platformd_core::domain::command_secret::names;
 use platformd_core::domain::hidden::HIDDEN;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
 use platformd_core::domain::{Access, ActionKind, AppId, GroupSettings, Object, RunSpec};
@@ -141,8 +142,9 @@ fn app_change(
     let [from, to] = [before, after].map(|spec| spec.map(|spec| full_json(app, spec)));
     let mut planned = change(app.as_str(), from, to);
     if let Some((before, after)) = before.zip(after) {
-        hide_secrets(before, &mut planned.fields);
-        hide_secrets(after, &mut planned.fields);
+        for (spec, other) in [(before, after), (after, before)] {
+            hide_secrets(spec, other, &mut planned.fields);
+        }
         if !with_values {
             hide_values(app, [before, after], &mut planned.fields);
         }
@@ -171,13 +173,18 @@ fn hide_values(app: &AppId, specs: [&RunSpec; 2], fields: &mut [FieldChange]) {
 }
 
 /// Differences end up in the logs of CI. A field that is secret in one version is hidden in both.
-fn hide_secrets(spec: &RunSpec, fields: &mut [FieldChange]) {
+fn hide_secrets(spec: &RunSpec, other: &RunSpec, fields: &mut [FieldChange]) {
     let is_within = |path: &str, parent: &str| {
         path.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '(']))
     };
+    let with_placeholders = |spec: &RunSpec| -> BTreeSet<&'static str> {
+        spec.commands().filter(|(_, text)| names(text).next().is_some()).map(|(path, _)| path).collect()
+    };
+    // A command without the placeholders of the other version may have their values.
+    let mut hidden = &with_placeholders(other) - &with_placeholders(spec);
+    hidden.extend(spec.labels.get(HIDDEN_FIELDS_LABEL).into_iter().flat_map(|paths| paths.split(',')));
     for field in fields {
-        let mut hidden = spec.labels.get(HIDDEN_FIELDS_LABEL).into_iter().flat_map(|paths| paths.split(','));
-        let found = hidden.find(|path| is_within(&field.path, path) || is_within(path, &field.path));
+        let found = hidden.iter().find(|path| is_within(&field.path, path) || is_within(path, &field.path));
         let is_hidden = found.is_some();
         // A whole map is hidden if one of its keys has the secret.
         if let Some(map) = found

@@ -31,6 +31,7 @@ const NAMES: &str = "Settings:
   acme-email ADDRESS      Order certificates by ACME with this contact; accepts the CA's terms
   acme-directory URL      Directory of the ACME server [default: Let's Encrypt]
   acme-ca-file FILE       CAs to trust for that server; the cluster stores the file's content
+  assigned-ports STATE    Whether other machines reach the ports that platformd assigns: 'open' or 'closed'
   audit-log FILE          File on each master that gets a line for every change and refusal
   backup-dir DIR          Directory on the masters for scheduled backups
   backup-every DURATION   Time between two backups [default: 1h]
@@ -38,8 +39,7 @@ const NAMES: &str = "Settings:
   image-store-size SIZE   Space on each master for images without a registry [default: 10G]
   log-sink URL            Server that gets the output of all tasks, such as loki://HOST:3100
   reserved-hosts LIST     Host names that tokens with a scope cannot take, such as example.com,*.example.com
-  trusted-networks LIST   Close assigned ports to all but the cluster and these networks, such as
-                          10.0.0.0/24,10.0.1.7, or 'none'
+  trusted-networks LIST   Networks that reach private and closed ports, such as 10.0.0.0/24,10.0.1.7, or 'none'
   trusted-proxies LIST    Networks of load balancers whose forwarding headers and PROXY protocol are believed";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]

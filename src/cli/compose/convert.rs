@@ -1,6 +1,7 @@
 //! Makes a group of apps of a project. The result depends only on the [`Inputs`], so the same files give the same request.
 
 mod build;
+mod commands;
 mod copies;
 mod deployment;
 mod draft;
@@ -105,6 +106,10 @@ pub struct Cluster {
     pub machines: BTreeMap<String, String>,
     /// Of the agents that run containers.
     pub architectures: BTreeSet<Architecture>,
+    /// The apps whose instances the deployment replaces anyway. See [`Service::has_stored_command`].
+    pub replaced: BTreeSet<AppId>,
+    /// Whether a master may ignore the segments of networks, and the secrets in commands.
+    pub is_below_level_8: bool,
 }
 
 pub struct Inputs<'a> {
@@ -155,6 +160,8 @@ pub struct Service {
     pub ports: Vec<PublishedPort>,
     /// `None` if the definition is invalid.
     pub spec: Option<RunSpec>,
+    /// Whether its command still has the value of a secret variable, so that it is not restarted.
+    pub has_stored_command: bool,
     definition: Value,
     /// The key and its place, by the path of each part of the definition.
     origins: BTreeMap<String, (String, Place)>,
@@ -222,7 +229,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
     services.retain(|service| !traefik::is_traefik(*service));
     let ids = assign_ids(&services, inputs.group);
     services.retain(|service| ids.contains_key(service.key));
-    networks::check_networks(root, &services);
+    let segments = networks::Segments::new(root, &services, inputs.cluster);
     let aliases = networks::aliases(&services, &ids);
     let service_ports = ports::ServicePorts::new(&services, &ids, inputs);
     let names = volume_names::VolumeNames::new(root, inputs);
@@ -255,14 +262,18 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         app.add_environment(&secret_variables);
         app.add_options();
         app.add_check(awaited("service_healthy"));
+        app.hide_secrets_of_commands(&secret_variables);
         app.add_dependencies(&ids);
         app.add_instances();
         app.add_resources();
         app.add_placement();
-        app.add_network(aliases.get(service.key).map_or(&[], Vec::as_slice));
+        app.add_network(aliases.get(service.key).map_or(&[], Vec::as_slice), &segments);
         app.add_mounts(root, &mut shared);
         // Own host names take the place of Traefik's labels.
         let routes = Some(ports::own_routes(service)).filter(|routes| !routes.is_empty());
+        if let Some(own) = &routes {
+            traefik.check_replaced(service, own);
+        }
         let ports = app.add_ports(&routes.unwrap_or_else(|| traefik.routes(service)), &service_ports);
         app.add_completion(awaited("service_completed_successfully"));
         app.add_upgrade();
@@ -368,6 +379,11 @@ impl Draft<'_> {
             ];
             violations.iter().flatten().for_each(report);
             self.check_rights(spec);
+            if self.inputs.cluster.is_below_level_8 && spec.has_segments_or_command_secrets() {
+                self.service.error(
+                    "its networks, or the secret in its command, need 0.5.0 on all masters; upgrade them",
+                );
+            }
             self.warn_about_tied_replicas(spec);
         }
         Service {
@@ -377,6 +393,7 @@ impl Draft<'_> {
             place: self.service.place.clone(),
             ports,
             spec,
+            has_stored_command: self.has_stored_command,
             definition: self.json,
         }
     }

@@ -24,6 +24,7 @@ use platformd_base::env::text;
 use self::files::Scope;
 use self::interpolate::Variables;
 use self::reader::{FILE_BYTES_MAX, Reader};
+pub(super) use self::short_syntax::split_command;
 use self::yaml::Yaml;
 use super::problems::{Place, Problems};
 use super::project::{Project, Selection};

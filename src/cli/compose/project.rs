@@ -1,6 +1,7 @@
 //! A loaded Compose project: what `docker compose config` prints, with the place of each value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use super::problems::Place;
@@ -43,6 +44,16 @@ pub struct Substitution {
     pub place: Place,
     pub result: String,
     pub variables: BTreeMap<String, String>,
+    /// In the order of `result`.
+    pub insertions: Vec<Insertion>,
+}
+
+/// The place of a variable's value in a text.
+pub struct Insertion {
+    pub name: String,
+    /// Empty if it is not set.
+    pub range: Range<usize>,
+    pub is_set: bool,
 }
 
 /// The place of a map's value is the line of its key.
@@ -50,6 +61,8 @@ pub struct Substitution {
 pub struct Node {
     pub value: Value,
     pub place: Place,
+    /// The position in [`Project::substitutions`], if it was written as a text with variables.
+    pub substitution: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -91,13 +91,19 @@ fn agent_finding(registration: Registration) -> Finding {
     }
 }
 
-fn open_ports(settings: Option<&SettingList>) -> Finding {
+fn open_ports<'a>(settings: Option<&'a SettingList>) -> Finding {
     let check = Check("open ports");
-    match settings.map(|settings| settings.value(Setting::TrustedNetworks)) {
+    // `None` while the ports are open.
+    let admitted = |settings: &'a SettingList| match settings.value(Setting::AssignedPorts) {
+        Some("open") => None,
+        Some(_) => settings.value(Setting::TrustedNetworks).or(Some("none")),
+        None => settings.value(Setting::TrustedNetworks),
+    };
+    match settings.map(admitted) {
         None => check.not_checked("cannot read the setting trusted-networks", ADMIN_ADVICE),
         Some(None) => check.warning(
             "every machine that reaches an agent reaches the ports of its tasks, past HTTPS and past ufw",
-            "run 'platformd settings set trusted-networks none', or list the networks that need these ports",
+            "run 'platformd settings set assigned-ports closed', and list their other clients in trusted-networks",
         ),
         Some(Some("none")) => check.ok("assigned ports accept only the cluster's machines"),
         Some(Some(list)) => {

@@ -235,6 +235,8 @@ problem_codes! {
     SettingDiffers = "setting_differs",
     /// A setting does not work on a master or an agent.
     SettingFailing = "setting_failing",
+    /// An agent without a firewall runs tasks with private or protected ports.
+    PrivatePortOpen = "private_port_open",
     /// An agent is connected, but the leader cannot reach it at its address.
     AgentAddressUnreachable = "agent_address_unreachable",
     /// No master has all layers of a stored image that an app or a job uses.

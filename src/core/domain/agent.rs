@@ -44,6 +44,9 @@ pub struct AgentInfo {
     pub projects: ProjectSupport,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub architecture: Option<Architecture>,
+    /// Why the agent cannot close host ports to other machines, and what to do. Needs [`Level::V0_5`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall_problem: Option<String>,
 }
 
 impl AgentInfo {

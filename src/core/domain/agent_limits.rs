@@ -44,8 +44,9 @@ impl AgentInfo {
                 return Some(format!("has a control character in its {what}"));
             }
         }
-        if self.projects.problem.as_ref().is_some_and(|text| *text != super::condition_message(text)) {
-            return Some("has an invalid message about the networks of projects".to_owned());
+        let mut problems = self.projects.problem.iter().chain(&self.firewall_problem);
+        if problems.any(|text| *text != super::condition_message(text)) {
+            return Some("has an invalid message about its network".to_owned());
         }
         attributes_error(&self.attributes).or_else(|| self.resources_error())
     }
@@ -170,6 +171,7 @@ mod tests {
             version: String::new(),
             level: crate::domain::Level::LATEST,
             refuses_processes: false,
+            firewall_problem: None,
             projects: Default::default(),
             architecture: None,
         }

@@ -7,6 +7,8 @@ pub struct Capabilities {
     pub containers: bool,
     pub processes: bool,
     pub project_network: bool,
+    /// Closing host ports to other machines.
+    pub firewall: bool,
     /// `None` fits every other one.
     pub architecture: Option<Architecture>,
     pub level: Level,
@@ -17,6 +19,7 @@ impl Capabilities {
         (self.containers || !needed.containers)
             && (self.processes || !needed.processes)
             && (self.project_network || !needed.project_network)
+            && (self.firewall || !needed.firewall)
             && self.architecture.zip(needed.architecture).is_none_or(|(own, needed)| own == needed)
             && self.level >= needed.level
     }
@@ -29,6 +32,7 @@ impl AgentInfo {
             containers: self.has_docker,
             processes: !self.refuses_processes,
             project_network: self.projects.problem.is_none(),
+            firewall: self.firewall_problem.is_none(),
             architecture: self.architecture,
             level: self.level,
         }
@@ -45,6 +49,7 @@ impl RunSpec {
             containers: self.image().is_some(),
             processes,
             project_network: self.is_on_project_network(),
+            firewall: self.private_host_ports().next().is_some(),
             architecture: self
                 .images()
                 .find_map(|docker| StoredImageName::parse(&docker.image))

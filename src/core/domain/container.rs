@@ -110,6 +110,8 @@ pub enum Network {
     /// The network that the apps of one group share.
     Project {
         aliases: Vec<String>,
+        #[serde(default, skip_serializing_if = "super::Membership::is_default")]
+        membership: super::Membership,
     },
 }
 

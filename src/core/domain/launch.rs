@@ -51,13 +51,13 @@ pub struct TaskLaunch {
     pub limits: ResourceLimits,
     #[serde(default)]
     pub ports: Vec<PortBinding>,
-    /// Host ports of containers that accept only the cluster's own hosts and containers.
+    /// Host ports that accept only the cluster's own hosts and containers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub private_ports: Vec<u16>,
     /// A volume that has had data. If it is not on the disk, the start fails instead of creating it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub required_volume: Option<super::InstanceId>,
-    /// Host ports that are private if the cluster has the setting `trusted-networks`. The task also starts where they
+    /// Host ports that are private if the cluster closes assigned ports. The task also starts where they
     /// cannot be closed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guarded_ports: Vec<u16>,

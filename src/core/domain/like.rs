@@ -101,7 +101,9 @@ impl RunSpec {
 
 fn without_aliases(network: &Network) -> Network {
     match network {
-        Network::Project { .. } => Network::Project { aliases: Vec::new() },
+        Network::Project { membership, .. } => {
+            Network::Project { aliases: Vec::new(), membership: membership.clone() }
+        }
         other => other.clone(),
     }
 }
@@ -113,6 +115,10 @@ mod tests {
 
     fn texts(words: &[&str]) -> Vec<String> {
         words.iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    fn back() -> crate::domain::Membership {
+        crate::domain::Membership { segments: ["back".to_owned()].into(), is_internal: true }
     }
 
     fn app() -> RunSpec {
@@ -137,7 +143,7 @@ mod tests {
                 port_mappings: vec![PortMapping::default()],
                 ..Container::default()
             }),
-            networks: vec![Network::Project { aliases: texts(&["front"]) }],
+            networks: vec![Network::Project { aliases: texts(&["front"]), membership: back() }],
             instances: 3,
             ..RunSpec::default()
         }
@@ -154,7 +160,7 @@ mod tests {
         assert_eq!((paths, keys), (vec!["/ssl", "/key"], vec!["entrypoint", "workdir"]));
         assert_eq!((run.image(), run.instances, run.mem), (Some("web:2"), 1, app().mem));
         assert_eq!(run.args, ["--", "migrate"]);
-        assert_eq!(run.networks, [Network::Project { aliases: Vec::new() }]);
+        assert_eq!(run.networks, [Network::Project { aliases: Vec::new(), membership: back() }]);
         assert!(container.port_mappings.is_empty() && run.labels.is_empty());
     }
 

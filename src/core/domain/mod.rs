@@ -13,6 +13,7 @@ pub mod artifact;
 pub mod attribute;
 pub mod autoscaling;
 pub mod capabilities;
+pub mod command_secret;
 pub mod confinement;
 pub mod constraint;
 pub mod container;
@@ -130,7 +131,7 @@ pub use policy::{Backoff, KillSelection, Millionths, UnreachableStrategy, Upgrad
 pub use port::{HostPort, Port, PortDemand, SERVICE_PORTS};
 pub use port_access::PortOrigin;
 pub use preferences::{Affinity, AttributePreference, Preferences, Spread, Strategy, Target, ValueMatch};
-pub use project::{Completion, LaunchProject};
+pub use project::{Completion, LaunchProject, Membership};
 pub use project_label::SERVICE_LABEL;
 pub use project_network::{PROJECT_ADDRESSES, ProjectSupport};
 pub use protection::{Passwords, Protection};

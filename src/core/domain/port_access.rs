@@ -1,4 +1,4 @@
-//! The ports that a cluster with the setting `trusted-networks` closes to other machines.
+//! The ports that the setting `assigned-ports` closes to other machines.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,15 @@
 //! Projects: groups whose apps share a network and a volume.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{AppId, DataKind, InstanceId, Millionths, Network, RunSpec, TaskLaunch, Volume, VolumeSource};
 
 /// Maximum number of aliases of an app.
 pub const ALIASES_MAX: usize = 32;
+/// Maximum number of segments that an app is in.
+pub const SEGMENTS_MAX: usize = 32;
 
 /// Whether the instances of an app end by themselves. One that exits with 0 is not replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +18,28 @@ pub enum Completion {
     Allowed,
     /// A deployment waits until it has ended.
     Required,
+}
+
+/// Whom an app on the network of its project reaches. A change replaces no instance. Needs
+/// [`Level::V0_5`](super::Level::V0_5) unless it is the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Membership {
+    /// The parts of the network that it is in, such as the networks of a Compose file. Empty means all.
+    pub segments: BTreeSet<String>,
+    /// Whether it reaches nothing outside the project.
+    pub is_internal: bool,
+}
+
+impl Membership {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether two apps of one project reach each other.
+    pub fn meets(&self, other: &Self) -> bool {
+        self.segments.is_empty() || other.segments.is_empty() || !self.segments.is_disjoint(&other.segments)
+    }
 }
 
 /// The project whose network a container joins.
@@ -42,10 +68,16 @@ impl RunSpec {
         self.networks.iter().any(|network| matches!(network, Network::Project { .. }))
     }
 
+    /// `None` unless the app is on the project's network.
+    pub fn membership(&self) -> Option<&Membership> {
+        let Some(Network::Project { membership, .. }) = self.networks.first() else { return None };
+        Some(membership)
+    }
+
     /// The names under which the other apps of its project reach `app`, in lower case. The first is the last segment of
     /// its id. Empty unless the app is on the project's network.
     pub fn project_names(&self, app: &AppId) -> Vec<String> {
-        let Some(Network::Project { aliases }) = self.networks.first() else { return Vec::new() };
+        let Some(Network::Project { aliases, .. }) = self.networks.first() else { return Vec::new() };
         let mut names: Vec<String> = app.as_str().rsplit('/').take(1).map(str::to_owned).collect();
         for alias in aliases.iter().map(|alias| alias.to_ascii_lowercase()) {
             if !names.contains(&alias) {

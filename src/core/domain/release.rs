@@ -50,7 +50,8 @@ impl RunSpec {
         let mut values = Vec::new();
         for (key, source) in &self.secrets {
             let secret = secret_name(source);
-            let is_variable = self.env_secrets.values().any(|used| used == key);
+            let is_variable = self.env_secrets.values().any(|used| used == key)
+                || self.command_secrets().any(|used| used == key);
             let mut volumes = self.container.iter().flat_map(|container| &container.volumes);
             let file = volumes.find(|volume| volume.secret.as_ref() == Some(key));
             if let Some(&revision) = self.secret_revisions.get(&secret)
@@ -101,20 +102,31 @@ impl RunSpec {
 
     /// Says what `port` lacks in `new`.
     pub fn lost_protection(&self, app: &AppId, port: &Port<'_>, new: &Self) -> Option<String> {
-        let before = self.protection(port.index)?;
-        let same_number = new.ports().find(|other| other.declared() == port.declared());
-        let successor = same_number.or_else(|| new.ports().nth(port.index))?;
-        let after = new.protection(successor.index).unwrap_or_default();
-        let loses_password = before.passwords.is_some() && after.passwords.is_none();
-        let loses_list = before.allow_from.is_some() && after.allow_from.is_none();
-        let what = match (loses_password, loses_list) {
-            (true, true) => "password and its allow-list",
-            (true, false) => "password",
-            (false, true) => "allow-list",
-            (false, false) => return None,
-        };
-        let is_open = after.passwords.is_none() && after.allow_from.is_none();
-        let effect = if is_open { ", and then be open to everyone" } else { "" };
-        Some(format!("port {} of {app} would lose its {what}{effect}", port.declared()))
+        let before = self.barriers(port.index);
+        let after = new.barriers(self.successor(port, new).filter(|_| !before.is_empty())?.index);
+        let lost: Vec<&str> = before.into_iter().filter(|it| !after.contains(it)).collect();
+        let effect = if after.is_empty() { ", and then be open to everyone" } else { "" };
+        let (number, what) = (port.declared(), lost.join(" and its "));
+        (!lost.is_empty()).then(|| format!("port {number} of {app} would lose its {what}{effect}"))
+    }
+
+    fn barriers(&self, index: usize) -> Vec<&'static str> {
+        let protection = self.protection(index).unwrap_or_default();
+        let all = [
+            ("password", protection.passwords.is_some()),
+            ("allow-list", protection.allow_from.is_some()),
+            ("privacy", self.is_private_port(index)),
+        ];
+        all.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
+    }
+
+    /// The port of `new` that takes the place of `port`. One that continues another port does not.
+    fn successor<'a>(&self, port: &Port<'_>, new: &'a Self) -> Option<Port<'a>> {
+        let key = |it: &Port<'_>| (it.declared(), it.service_port, it.transport);
+        let others = || new.ports().filter(|it| self.ports().all(|old| key(&old) != key(it)));
+        let same = new.ports().filter(|it| key(it) == key(port)).min_by_key(|it| it.index != port.index);
+        same.or_else(|| others().find(|it| it.declared() == port.declared()))
+            .or_else(|| others().find(|it| it.service_port == port.service_port))
+            .or_else(|| others().find(|it| it.index == port.index))
     }
 }

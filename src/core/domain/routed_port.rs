@@ -151,6 +151,7 @@ impl RunSpec {
     /// Whether the port at `index` accepts only the cluster's own hosts and containers.
     pub fn is_private_port(&self, index: usize) -> bool {
         self.port_label(OWN_PREFIX, index, "PRIVATE").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+            || self.membership().is_some_and(|it| it.is_internal)
     }
 
     /// Whether the host port at `index` is closed to other machines, so that they cannot get around the proxies.
@@ -158,8 +159,9 @@ impl RunSpec {
         self.is_private_port(index) || self.is_protected_port(index)
     }
 
-    pub fn has_private_port(&self) -> bool {
-        self.has_labels(OWN_PREFIX) && self.ports().any(|port| self.is_private_port(port.index))
+    /// Of [`Self::is_private_host_port`].
+    pub fn private_host_ports(&self) -> impl Iterator<Item = Port<'_>> {
+        self.ports().filter(|port| port.host_port.is_some() && self.is_private_host_port(port.index))
     }
 
     /// The groups of marathon-lb that serve the port at `index`, separated by commas.

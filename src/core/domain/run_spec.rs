@@ -175,7 +175,8 @@ impl Default for RunSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecChange {
     Nothing,
-    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions), [`Residency`], [`Lifecycle`] or `backup` changed.
+    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions), [`Residency`], [`Lifecycle`], `backup` or
+    /// the [`Membership`](super::Membership) changed.
     Scale,
     /// Anything else changed, so all instances are replaced.
     Replace,
@@ -220,6 +221,11 @@ impl RunSpec {
         for label in [HIDDEN_FIELDS_LABEL, REPLICAS_LABEL, Self::UDP_PORTS_LABEL] {
             scaled.labels.remove(label);
             scaled.labels.extend(self.labels.get(label).map(|value| (label.to_owned(), value.clone())));
+        }
+        if let [Network::Project { membership, .. }] = scaled.networks.as_mut_slice()
+            && let [Network::Project { membership: new, .. }] = self.networks.as_slice()
+        {
+            membership.clone_from(new);
         }
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }

@@ -22,7 +22,7 @@ pub const SETTING_BYTES_MAX: usize = 64 << 10;
 const LINE_BYTES_MAX: usize = 4 << 10;
 const NETWORKS_MAX: usize = 256;
 
-/// Each has the name of a flag, except for `image-store-size`, `reserved-hosts` and `trusted-networks`.
+/// Each has the name of a flag, except for `assigned-ports`, `image-store-size`, `reserved-hosts` and `trusted-networks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
     AcmeEmail,
@@ -38,10 +38,12 @@ pub enum Setting {
     TrustedNetworks,
     TrustedProxies,
     ReservedHosts,
+    /// `open` or `closed`. Needs [`Level::V0_5`](super::Level::V0_5).
+    AssignedPorts,
 }
 
 impl Setting {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::AcmeEmail,
         Self::AcmeDirectory,
         Self::AcmeCaFile,
@@ -54,6 +56,7 @@ impl Setting {
         Self::TrustedNetworks,
         Self::TrustedProxies,
         Self::ReservedHosts,
+        Self::AssignedPorts,
     ];
 
     /// The name with the dashes of a flag.
@@ -71,6 +74,7 @@ impl Setting {
             Self::TrustedNetworks => "--trusted-networks",
             Self::TrustedProxies => "--trusted-proxies",
             Self::ReservedHosts => "--reserved-hosts",
+            Self::AssignedPorts => "--assigned-ports",
         }
     }
 
@@ -99,8 +103,8 @@ impl Setting {
             Self::BackupEvery => "1h",
             Self::BackupKeep => "48",
             Self::ImageStoreSize => "10G",
-            Self::TrustedNetworks => "all ports are open",
-            Self::TrustedProxies | Self::ReservedHosts => "none",
+            Self::AssignedPorts => "closed if trusted-networks is set",
+            Self::TrustedNetworks | Self::TrustedProxies | Self::ReservedHosts => "none",
         }
     }
 
@@ -164,6 +168,9 @@ impl Setting {
             ),
             Self::ImageStoreSize => {
                 require(parse_store_size(value).is_some(), "expected a size, such as 20G")
+            }
+            Self::AssignedPorts => {
+                require(["open", "closed"].contains(&value), "expected 'open' or 'closed'")
             }
             Self::LogSink => LogSinkUrl::parse(value).map(drop).map_err(str::to_owned),
             Self::TrustedNetworks | Self::TrustedProxies | Self::ReservedHosts if value == "none" => Ok(()),

@@ -63,11 +63,12 @@ fn project_app(state: &ClusterState, app: &AppId) -> Option<ProjectApp> {
         return None;
     }
     let live = state.app_instances(app).filter_map(|row| {
-        let (task, spec) = (row.task.as_ref().filter(|it| it.is_live())?, &state.app_version_of(row)?.spec);
+        let (task, spec) = (row.task.as_ref().filter(|it| it.is_live())?, state.effective_spec(row)?);
         spec.is_on_project_network().then_some((row, task, spec))
     });
     let live: Vec<(&InstanceRow, &TaskRow, &RunSpec)> = live.collect();
-    let names = current.or(live.first().map(|(_, _, spec)| *spec))?.project_names(app);
+    let latest = current.or(live.first().map(|(_, _, spec)| *spec))?;
+    let (names, membership) = (latest.project_names(app), latest.membership().cloned().unwrap_or_default());
     let best = live.iter().filter_map(|(row, task, _)| rank(state, row, task)).min();
     let chosen = || live.iter().filter(|(row, task, _)| best.is_some() && rank(state, row, task) == best);
     let endpoint = |task: &TaskRow| {
@@ -103,7 +104,7 @@ fn project_app(state: &ClusterState, app: &AppId) -> Option<ProjectApp> {
         1 => AppScale::Single,
         _ => AppScale::Balanced,
     };
-    Some(ProjectApp { app: app.clone(), names, tasks: tasks.collect(), scale })
+    Some(ProjectApp { app: app.clone(), names, tasks: tasks.collect(), scale, membership })
 }
 
 fn phase(task: &TaskRow) -> TaskPhase {
@@ -124,7 +125,7 @@ fn rank(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<Rank>
 }
 
 fn private_ports(state: &ClusterState, spec: &RunSpec, task: &TaskRow) -> Vec<u16> {
-    let private = spec.ports().filter(|port| spec.is_private_host_port(port.index));
+    let private = spec.private_host_ports();
     let guarded = state.guards_ports().then(|| spec.guarded_host_ports(&task.ports));
     private.filter_map(|port| port.bound(&task.ports)).chain(guarded.into_iter().flatten()).collect()
 }

@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn stops_apps_before_those_that_they_need() {
         let old = [an_app("/shop/db"), an_app("/shop/web").after("/shop/db")];
-        let network = || vec![crate::domain::Network::Project { aliases: Vec::new() }];
+        let network =
+            || vec![crate::domain::Network::Project { aliases: Vec::new(), membership: Default::default() }];
         let project = old.clone().map(|app| app.with(|spec| spec.networks = network()));
         let scaled = |apps: &[crate::testkit::AppBuilder; 2], count: u32| {
             [

@@ -39,7 +39,7 @@ impl ClusterState {
             return None;
         }
         let agent = self.agents.get(&row.task.as_ref()?.agent)?;
-        let can_pull = agent.capabilities().includes(new.spec.needed_capabilities());
+        let can_pull = agent.capabilities().includes(self.needed_capabilities(&new.app, &new.spec));
         // One agent that cannot get the image must not hold up an app that can leave it.
         let can_leave = || {
             new.spec.data().is_none()

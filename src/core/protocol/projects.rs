@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{AppId, TaskId, Timestamp};
+use crate::domain::{AppId, Membership, TaskId, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +33,8 @@ pub struct ProjectApp {
     pub tasks: Vec<ProjectTask>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub scale: AppScale,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub membership: Membership,
 }
 
 /// How many instances an app wants.

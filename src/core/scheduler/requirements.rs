@@ -78,7 +78,11 @@ impl Requirements {
     /// [`Requirements::of_spec`] with the app and its priority.
     pub(super) fn of_app(state: &ClusterState, app_version: &AppVersion) -> Self {
         let app = &app_version.app;
-        Self { app: Some(app.clone()), priority: state.priority_of(app), ..Self::of_spec(&app_version.spec) }
+        let mut plain = Self::of_spec(&app_version.spec);
+        if plain.capabilities.firewall {
+            plain.capabilities = state.needed_capabilities(app, &app_version.spec);
+        }
+        Self { app: Some(app.clone()), priority: state.priority_of(app), ..plain }
     }
 
     /// What an instance with volumes needs beyond the resources that its agent keeps for it since `task`.

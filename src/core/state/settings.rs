@@ -70,7 +70,8 @@ impl ClusterState {
 
     /// Whether assigned ports accept only the cluster's machines and [`Self::trusted_networks`].
     pub fn guards_ports(&self) -> bool {
-        self.setting(Setting::TrustedNetworks).is_some()
+        let by_default = || self.setting(Setting::TrustedNetworks).is_some();
+        self.setting(Setting::AssignedPorts).map_or_else(by_default, |value| value == "closed")
     }
 
     pub fn trusted_networks(&self) -> Vec<IpNet> {

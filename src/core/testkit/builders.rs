@@ -376,6 +376,7 @@ pub fn an_agent(id: &str) -> AgentBuilder {
         version: String::new(),
         level: crate::domain::Level::LATEST,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         architecture: None,
     })

@@ -17,9 +17,7 @@ pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow)
     if matches!(row.owner(), platformd_core::domain::Owner::Framework(_)) {
         return super::frameworks::launch_of(state, row, task, spec);
     }
-    let private =
-        spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_host_port(port.index));
-    let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
+    let private_ports = private_ports(state, row, task, spec);
     let guarded_ports = spec.guarded_host_ports(&task.ports);
     let (data_trial, has_data_work) = (state.data_trial(row), state.has_data_work(row));
     let launch = TaskLaunch {
@@ -102,6 +100,18 @@ pub(super) fn launch(
         containers: Vec::new(),
         executor: None,
     })
+}
+
+/// The agent starts the task only once it has closed these.
+fn private_ports(state: &ClusterState, row: &InstanceRow, task: &TaskRow, spec: &RunSpec) -> Vec<u16> {
+    let Some(agent) = state.agents.get(&task.agent).map(|row| &row.info) else { return Vec::new() };
+    if agent.firewall_problem.is_some() && !state.has_new_private_port(&row.app, spec) {
+        return Vec::new();
+    }
+    // Otherwise it is unknown whether the agent has a firewall, and a process that has run so far might fail.
+    let is_known = agent.level.min(state.level()) >= Level::V0_5;
+    let private = spec.private_host_ports().filter(|port| is_known || port.container_port.is_some());
+    private.filter_map(|port| port.bound(&task.ports)).collect()
 }
 
 fn written_paths(spec: &RunSpec) -> Vec<String> {

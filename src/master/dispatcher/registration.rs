@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::ConnectionStatus;
 use platformd_base::transport::PublicKey;
-use platformd_core::domain::{AgentId, AgentInfo, MachineReport, agent_limits};
+use platformd_core::domain::{AgentId, AgentInfo, Level, MachineReport, agent_limits};
 use platformd_core::protocol::Register;
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, Command};
 
@@ -51,6 +51,8 @@ pub(super) fn admit(
     if let Some(error) = validation_error {
         return refuse(format!("agent {error}"));
     }
+    let firewall_problem = info.firewall_problem.clone().filter(|_| state.level() >= Level::V0_5);
+    let info = &AgentInfo { firewall_problem, ..AgentInfo::clone(info) };
     let identity_token = register.identity_token.digest();
     let Some(row) = state.agents.get(&info.id) else { return record(info, register, identity_token) };
     if row.identity_token.is_some() && row.identity_token != identity_token {

@@ -55,6 +55,7 @@ struct ClusterHosts {
     all: Arc<Vec<String>>,
     /// The value of `trusted-networks`.
     trusted: Option<String>,
+    guards_ports: bool,
     /// The state index and the masters from which `all` was computed.
     source: Option<(u64, Vec<String>)>,
 }
@@ -69,13 +70,15 @@ impl ClusterHosts {
         let trusted = view.setting(Setting::TrustedNetworks);
         let is_current =
             |(at, known): &(u64, Vec<String>)| view.agents_unchanged_since(*at) && *known == masters;
-        if self.trusted.as_deref() == trusted && self.source.as_ref().is_some_and(is_current) {
+        let has_settings = (self.trusted.as_deref(), self.guards_ports) == (trusted, view.guards_ports());
+        if has_settings && self.source.as_ref().is_some_and(is_current) {
             return false;
         }
         let all = cluster_hosts(view, &masters);
-        let is_changed = all != *self.all || self.trusted.as_deref() != trusted;
+        let is_changed = all != *self.all || !has_settings;
         if is_changed {
             (self.all, self.trusted) = (Arc::new(all), trusted.map(str::to_owned));
+            self.guards_ports = view.guards_ports();
         }
         self.source = Some((view.index, masters));
         is_changed
@@ -236,11 +239,11 @@ impl SentRoutes {
         let current = published.load_balancers.for_agent(agent);
         let sent = self.load_balancing.replace(current.clone());
         first.ingress.load_balancing = Some(current).filter(|it| sent.as_ref() != Some(it));
-        let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;
-        let current = (Arc::clone(&hosts), trusted.is_some());
+        let ClusterHosts { all: hosts, guards_ports, .. } = published.cluster_hosts;
+        let current = (Arc::clone(&hosts), guards_ports);
         if self.cluster_hosts.replace(current.clone()) != Some(current) {
             first.ingress.cluster_hosts = Some(hosts.to_vec());
-            first.ingress.guards_ports = trusted.is_some();
+            first.ingress.guards_ports = guards_ports;
         }
         messages
     }

@@ -125,11 +125,10 @@ async fn rig_with(store: Arc<InMemoryStore>, dispatcher: Arc<Dispatcher>) -> Tes
 }
 
 fn info(boot: &str, run: u64) -> AgentInfo {
-    let ports = PortRanges::new([(31_000, 31_010)]);
     let totals = Resources {
         cpus: Scalar::from_thousandths(4_000),
         mem: Scalar::from_thousandths(4_000_000),
-        ports,
+        ports: PortRanges::new([(31_000, 31_010)]),
         ..Resources::default()
     };
     AgentInfo {
@@ -151,6 +150,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         version: String::new(),
         level: Level::LATEST,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         architecture: None,
     }

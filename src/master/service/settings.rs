@@ -4,7 +4,7 @@ use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::Plaintext;
 use platformd_base::store::View;
 use platformd_core::api_types::settings::RegistryRequest;
-use platformd_core::domain::{LogSinkUrl, Setting};
+use platformd_core::domain::{Level, LogSinkUrl, Setting};
 use platformd_core::state::{Command, SettingChange, SettingRow};
 
 const LOGINS_MAX: usize = 100;
@@ -29,6 +29,15 @@ impl ClusterService {
             _ => (value.to_owned(), None),
         };
         let state = self.store.consistent_snapshot().await?;
+        let has_level = state.level() >= Level::V0_5;
+        if setting == Setting::AssignedPorts && !has_level {
+            return Err(ServiceError::NeedsLevel(Level::V0_5));
+        }
+        // Admitting a client closes no port.
+        if setting == Setting::TrustedNetworks && value != "none" && has_level && !state.guards_ports() {
+            self.set_row(caller, &state, Setting::AssignedPorts.name().to_owned(), "open".into(), None)
+                .await?;
+        }
         self.set_row(caller, &state, setting.name().to_owned(), text, secret).await
     }
 

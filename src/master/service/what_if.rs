@@ -220,6 +220,7 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             version: String::new(),
             level: platformd_core::domain::Level::LATEST,
             refuses_processes: false,
+            firewall_problem: None,
             projects: Default::default(),
             architecture: None,
         };

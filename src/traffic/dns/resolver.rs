@@ -39,6 +39,8 @@ pub enum ProjectName {
     Unknown,
     /// It is no name of the project.
     Other,
+    /// It is no name of the project, and the client may look up no others.
+    Missing,
     Found(Vec<Ipv4Addr>),
     /// The answer may change as soon as the client is known.
     Provisional(Vec<Ipv4Addr>),
@@ -208,6 +210,9 @@ impl Resolver {
                 match self.projects.look_up(client.network, client.address.ip(), name.trim_end_matches('.')) {
                     // The client asks again.
                     ProjectName::Unknown => return Action::Respond(None),
+                    ProjectName::Missing => {
+                        return Action::Respond(failure(&request, ResponseCode::NXDomain));
+                    }
                     ProjectName::Found(found) => {
                         return Action::Respond(answer(&request, query, &found, transport));
                     }
@@ -292,7 +297,11 @@ fn answer(request: &Message, query: &Query, addresses: &[Ipv4Addr], transport: T
 }
 
 fn server_failure(request: &Message) -> Option<Vec<u8>> {
-    let mut response = Message::error_msg(request.metadata.id, OpCode::Query, ResponseCode::ServFail);
+    failure(request, ResponseCode::ServFail)
+}
+
+fn failure(request: &Message, code: ResponseCode) -> Option<Vec<u8>> {
+    let mut response = Message::error_msg(request.metadata.id, OpCode::Query, code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.metadata.recursion_available = true;
     response.queries.clone_from(&request.queries);

@@ -4,7 +4,15 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::projects::{ProjectRoutes, RoutedApp};
 use crate::dns::ProjectName;
+use platformd_core::domain::Membership;
 use platformd_core::protocol::{AppScale, ContainerNetwork, ProjectTask, TaskPhase};
+
+/// The part of a project's network that a client is in.
+#[derive(Clone, Copy)]
+struct Visible<'a> {
+    network: ContainerNetwork,
+    own: &'a Membership,
+}
 
 impl ProjectRoutes {
     pub fn look_up(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> ProjectName {
@@ -12,6 +20,16 @@ impl ProjectRoutes {
         if !self.has_table {
             return ProjectName::Unknown;
         }
+        let everywhere = Membership::default();
+        let has_barriers = self.apps_in(network).any(|app| !app.routes.membership.is_default());
+        let own = if has_barriers && client != network.gateway {
+            self.membership(client)
+        } else {
+            Some(&everywhere)
+        };
+        // A container runs for a moment before the agent knows its address.
+        let Some(own) = own else { return ProjectName::Provisional(Vec::new()) };
+        let network = Visible { network, own };
         // Ids have hyphens where Compose allows underscores.
         let prefix = format!("{}-", project.rsplit('/').next().unwrap_or_default());
         let without_project = |text: &str| text.replace('_', "-").strip_prefix(&prefix).map(str::to_owned);
@@ -25,13 +43,22 @@ impl ProjectRoutes {
         };
         match find(name).or_else(in_network) {
             // An engine that forwards queries from the host hides the client for good.
-            Some(ProjectName::Provisional(found)) if client == network.gateway => ProjectName::Found(found),
+            Some(ProjectName::Provisional(found)) if client == network.network.gateway => {
+                ProjectName::Found(found)
+            }
+            None if own.is_internal => ProjectName::Missing,
             found => found.unwrap_or(ProjectName::Other),
         }
     }
 
+    /// Also for the run of a job.
+    fn membership(&self, client: IpAddr) -> Option<&Membership> {
+        let app = self.tasks.iter().find(|(_, address)| client == **address)?.0.app()?;
+        Some(&self.apps.get(app.parent())?.get(&app)?.routes.membership)
+    }
+
     /// `NAME`, `tasks.NAME`, or the host name of an instance.
-    fn find_name(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> Option<ProjectName> {
+    fn find_name(&self, network: Visible<'_>, client: IpAddr, name: &str) -> Option<ProjectName> {
         if let Some(apps) = self.named(network, name) {
             return Some(self.app_addresses(&apps, client));
         }
@@ -47,7 +74,7 @@ impl ProjectRoutes {
     }
 
     /// `NAME-NUMBER`, which follows the project in the names of Compose's containers.
-    fn find_container(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> Option<ProjectName> {
+    fn find_container(&self, network: Visible<'_>, client: IpAddr, name: &str) -> Option<ProjectName> {
         let (name, number) = name.rsplit_once('-')?;
         let (apps, position) = (self.named(network, name)?, number.parse::<usize>().ok()?.checked_sub(1)?);
         if position == 0 && apps.iter().all(|app| app.routes.scale == AppScale::Single) {
@@ -59,8 +86,9 @@ impl ProjectRoutes {
         Some(ProjectName::Found(vec![self.task_address(task)?]))
     }
 
-    fn named(&self, network: ContainerNetwork, name: &str) -> Option<Vec<&RoutedApp>> {
-        let apps = self.apps_in(network).filter(|app| app.routes.names.iter().any(|it| it == name));
+    fn named(&self, network: Visible<'_>, name: &str) -> Option<Vec<&RoutedApp>> {
+        let apps = self.apps_in(network.network).filter(|app| app.routes.names.iter().any(|it| it == name));
+        let apps = apps.filter(|app| network.own.meets(&app.routes.membership));
         Some(apps.collect::<Vec<_>>()).filter(|apps| !apps.is_empty())
     }
 

@@ -112,8 +112,15 @@ pub(crate) fn network(network: &Network) -> Value {
     match network {
         Network::Host => json!({"mode": "host"}),
         Network::Bridge => json!({"mode": "container/bridge"}),
-        Network::Project { aliases } if aliases.is_empty() => json!({"mode": "project"}),
-        Network::Project { aliases } => json!({"mode": "project", "aliases": aliases}),
+        Network::Project { aliases, membership } => {
+            let fields = [
+                ("mode", json!("project"), true),
+                ("aliases", json!(aliases), !aliases.is_empty()),
+                ("segments", json!(membership.segments), !membership.segments.is_empty()),
+                ("internal", json!(true), membership.is_internal),
+            ];
+            fields.into_iter().filter_map(|(name, value, is_set)| is_set.then_some((name, value))).collect()
+        }
         Network::Named { name, labels } if labels.is_empty() => json!({"mode": "container", "name": name}),
         Network::Named { name, labels } => json!({"mode": "container", "name": name, "labels": labels}),
     }

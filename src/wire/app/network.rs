@@ -123,7 +123,11 @@ fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
                 problems
                     .violation(inner.path(), "the project's network has no name or labels; use 'aliases'");
             }
-            Some(Network::Project { aliases: inner.texts("aliases").unwrap_or_default() })
+            let membership = platformd_core::domain::Membership {
+                segments: inner.texts("segments").into_iter().flatten().collect(),
+                is_internal: inner.flag("internal").unwrap_or_default(),
+            };
+            Some(Network::Project { aliases: inner.texts("aliases").unwrap_or_default(), membership })
         }
         ("container", Some(name)) => Some(Network::Named { name, labels }),
         ("container", None) => Some(default_network(problems, inner.path(), labels)),

@@ -30,8 +30,9 @@ fn app(kind: char) -> AppBuilder {
         'i' => an_app("/shop/db").volume(10.0).upgrade(0.5, 0.0).never_replace(),
         'p' => mount(app.upgrade(0.0, 0.0).never_replace(), ""),
         'r' => mount(app, ""),
-        'q' => mount(app.upgrade(0.0, 0.0).never_replace(), "/srv/db")
-            .with(|spec| spec.networks = vec![Network::Project { aliases: Vec::new() }]),
+        'q' => mount(app.upgrade(0.0, 0.0).never_replace(), "/srv/db").with(|spec| {
+            spec.networks = vec![Network::Project { aliases: Vec::new(), membership: Default::default() }];
+        }),
         'h' => mount(app, "/srv/db"),
         _ => mount(app, "/var/run/app.sock"),
     }

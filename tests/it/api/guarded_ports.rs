@@ -1,4 +1,4 @@
-//! Which ports the setting `trusted-networks` closes.
+//! Which ports the setting `assigned-ports` closes.
 
 use platformd::domain::AppId;
 use platformd::endpoints::{RoutingTable, cluster_hosts};
@@ -13,6 +13,7 @@ fn app(service_port: u16, labels: &Value) -> Value {
 #[tokio::test]
 async fn closes_assigned_ports_unless_the_definition_opens_them() {
     let api = TestApi::default();
+    api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::LATEST });
     let host = |name: &str| json!({"PLATFORMD_0_HOST": format!("{name}.example")});
     let marked = json!({"PLATFORMD_0_HOST": "marked.example", "PLATFORMD_0_PRIVATE": "false"});
     let apps = [
@@ -33,6 +34,11 @@ async fn closes_assigned_ports_unless_the_definition_opens_them() {
     let before = api.state();
     api.put("/v1/settings/trusted-networks", json!({"value": "10.1.2.3/16"})).await.expect_status(200);
     table.update(&before, &api.state());
+    assert_eq!(private(&table), [""; 0], "admitting a client closes no port");
+
+    let before = api.state();
+    api.put("/v1/settings/assigned-ports", json!({"value": "closed"})).await.expect_status(200);
+    table.update(&before, &api.state());
     assert_eq!(private(&table), ["/web"]);
     assert_eq!(cluster_hosts(&api.state(), &[]), ["10.1.0.0/16"]);
 
@@ -50,4 +56,14 @@ async fn closes_assigned_ports_unless_the_definition_opens_them() {
         api.state().current(&AppId::parse(id).unwrap()).unwrap().spec.guarded_host_ports(&[31_000]).len()
     };
     assert_eq!(["/web", "/fixed", "/plain", "/marked", "/required"].map(guarded), [1, 1, 1, 0, 0]);
+}
+
+#[tokio::test]
+async fn ports_that_were_closed_stay_closed_when_a_client_is_admitted() {
+    let api = TestApi::default();
+    api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::LATEST });
+    for value in ["none", "10.1.0.0/16"] {
+        api.put("/v1/settings/trusted-networks", json!({"value": value})).await.expect_status(200);
+        assert!(api.state().guards_ports(), "{value}");
+    }
 }

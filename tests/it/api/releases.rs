@@ -8,6 +8,7 @@ mod kept_volumes;
 mod lifecycle;
 mod mounts;
 mod new_directories;
+mod open_ports;
 mod outcomes;
 mod replaced;
 mod resources;

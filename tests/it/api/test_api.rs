@@ -509,6 +509,7 @@ impl TestApi {
             version: "0.1.0".into(),
             level: Level::LATEST,
             refuses_processes: false,
+            firewall_problem: None,
             projects: Default::default(),
             architecture: None,
         };

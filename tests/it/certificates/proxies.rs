@@ -152,7 +152,7 @@ async fn sends_peer_key_and_private_ports_of_projects() {
     let app =
         platformd::testkit::an_app("/shop/db").bridged("db:1", &[0, 0]).label("PLATFORMD_0_PRIVATE", "true");
     let app = app.with(|spec| {
-        spec.networks = vec![Network::Project { aliases: Vec::new() }];
+        spec.networks = vec![Network::Project { aliases: Vec::new(), membership: Default::default() }];
         let mappings = &mut spec.container.as_mut().unwrap().port_mappings;
         (mappings[0].service_port, mappings[1].service_port) = (10_000, 10_001);
     });

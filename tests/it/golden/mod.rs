@@ -78,6 +78,7 @@ fn an_agent(id: &str) -> AgentInfo {
         version: "0.1.0".into(),
         level: platformd::domain::Level::INITIAL,
         refuses_processes: false,
+        firewall_problem: None,
         projects: Default::default(),
         architecture: None,
     }

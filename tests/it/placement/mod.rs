@@ -2,6 +2,7 @@
 
 mod data;
 mod failed_starts;
+mod firewalls;
 mod projects;
 mod quotas;
 mod skew;

@@ -9,7 +9,9 @@ use super::{by_agent, cluster};
 
 fn service(name: &str) -> AppBuilder {
     let app = an_app(&format!("/shop/{name}")).bridged("shop:1", &[]);
-    app.with(|spec| spec.networks = vec![Network::Project { aliases: Vec::new() }])
+    app.with(|spec| {
+        spec.networks = vec![Network::Project { aliases: Vec::new(), membership: Default::default() }];
+    })
 }
 
 fn database() -> AppBuilder {

@@ -5,6 +5,7 @@ mod containers;
 mod keyring;
 mod logs;
 mod recovery;
+mod viewers;
 
 use std::fs;
 use std::io::Write as _;

@@ -4,7 +4,7 @@ use super::expect_none;
 use super::sources::{Source, names_after, sources};
 
 /// What the core and the types below it may take from the root of their crate.
-const ALLOWED: &[&str] = &["core", "driver_types", "PrivatePorts", "ProjectTasks"];
+const ALLOWED: &[&str] = &["core", "driver_types", "secret_mask", "PrivatePorts", "ProjectTasks"];
 
 fn violations(file: &Source) -> Vec<String> {
     let depth = file.path.trim_start_matches("src/agent/").split('/').count();

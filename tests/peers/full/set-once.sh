@@ -129,7 +129,7 @@ ann settings set trusted-networks none
 
 lists() { ann status | grep -F "$1"; }
 on 4 env PATH="$dir/bin:/usr/bin" systemctl restart platformd-agent.service
-wait_for 30 "status warns without nft" lists "agent 198.51.100.4: trusted-networks does not work here"
+wait_for 30 "status warns without nft" lists "agent 198.51.100.4: assigned-ports does not work here"
 ann restart web >/dev/null || fail "a task did not start without nft"
 echo "ok: without nft, tasks start and status warns"
 on 4 systemctl restart platformd-agent.service

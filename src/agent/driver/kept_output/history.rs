@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::{Entry, app_part, decode_entry};
+use super::{Entry, app_part, decode_entry, secrets};
 use crate::driver::deletion_note;
 use crate::past_lines::{PastLine, Selection, Source, modified_at};
+use crate::secret_mask::SecretMask;
 use platformd_core::domain::{AppId, Timestamp};
 use platformd_core::protocol::logs::{LineFilter, NO_SUBJECT};
 
@@ -60,8 +61,13 @@ pub(super) fn entries(file: &Path) -> io::Result<impl Iterator<Item = Entry> + u
     }))
 }
 
-fn source(file: &Path, ended_at: Timestamp, filter: LineFilter) -> Source {
+fn source(file: &Path, ended_at: Timestamp, filter: LineFilter, is_masked: bool) -> Source {
     let subject: Arc<str> = file.file_name().unwrap_or_default().to_string_lossy().into();
+    let Some(mask) =
+        (if is_masked { secrets::of_file(file).map(|it| it.mask()) } else { Some(SecretMask::Nothing) })
+    else {
+        return Box::new(once(PastLine::new(ended_at, &subject, "[only a deployer may read this output]")));
+    };
     let entries = match entries(file) {
         Ok(entries) => entries,
         Err(error) => {
@@ -69,11 +75,10 @@ fn source(file: &Path, ended_at: Timestamp, filter: LineFilter) -> Source {
         }
     };
     Box::new(entries.filter_map(move |entry| match entry {
-        Entry::Line(line) => filter.matches(line.at, &line.text).then(|| PastLine {
-            at: line.at.unwrap_or(ended_at),
-            subject: Arc::clone(&subject),
-            text: line.text,
-        }),
+        Entry::Line(line) => {
+            let (at, text) = (line.at.unwrap_or(ended_at), mask.apply(line.text));
+            filter.matches(line.at, &text).then(|| PastLine { at, subject: Arc::clone(&subject), text })
+        }
         Entry::MissingBefore(at) => {
             filter.begins_before(at).then(|| PastLine::new(at, &subject, deletion_note(at)))
         }
@@ -82,7 +87,7 @@ fn source(file: &Path, ended_at: Timestamp, filter: LineFilter) -> Source {
 }
 
 /// Blocks.
-pub(crate) fn sources(dir: &Path, selection: &Selection) -> Vec<Source> {
+pub(crate) fn sources(dir: &Path, selection: &Selection, is_masked: bool) -> Vec<Source> {
     let filter = &selection.filter;
     let select = |dir: &Path| {
         files(dir, |app| selection.has_app(app.as_str()))
@@ -91,7 +96,7 @@ pub(crate) fn sources(dir: &Path, selection: &Selection) -> Vec<Source> {
     };
     let mut sources: Vec<Source> = Vec::new();
     for (ended_at, _, file) in select(dir) {
-        let mut lines = source(&file, ended_at, filter.clone());
+        let mut lines = source(&file, ended_at, filter.clone(), is_masked);
         let Some(first) = lines.next() else { continue };
         if sources.len() >= TASKS_MAX {
             let note = format!(

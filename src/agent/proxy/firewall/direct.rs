@@ -37,7 +37,7 @@ pub(super) struct DirectState {
     /// Another firewall drops the packets within bridges.
     is_blocked: bool,
     /// `None` until the agent has routes.
-    apps: Option<Vec<ProjectApp>>,
+    pub(super) apps: Option<Vec<ProjectApp>>,
     routes: DirectRoutes,
     namespaces: BTreeMap<TaskId, String>,
     /// The stopping tasks of all hosts, each with whether it was found without clients.

@@ -89,6 +89,9 @@ fn describe_secret(name: &str, spec: &RunSpec) -> Option<String> {
     if let Some((variable, _)) = spec.env_secrets.iter().find(|(_, used)| *used == key) {
         return Some(format!("environment.{variable}"));
     }
+    if spec.command_secrets().any(|used| used == key) {
+        return Some(key.clone());
+    }
     let file = spec.container.as_ref()?.volumes.iter().find(|volume| volume.secret.as_ref() == Some(key))?;
     Some(format!("file {}", file.container_path))
 }

@@ -15,11 +15,11 @@ use platformd_core::api_types::endpoints::EndpointList;
 use platformd_core::api_types::error::Reference;
 use platformd_core::api_types::quotas::QuotaList;
 use platformd_core::api_types::volumes::VolumeList;
-use platformd_core::domain::{Access, AppId, Architecture, RunSpec};
+use platformd_core::domain::{Access, AppId, Architecture, Level, RunSpec};
 use platformd_wire::app::decode_app;
 
 pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster, ExitError> {
-    check_level(master).await?;
+    let level = check_level(master).await?;
     let Identity { role, scope, .. } = get(master, "/v1/whoami").await?;
     if let Some(scope) = scope.as_ref().filter(|scope| !scope.covers_path(group.as_str())) {
         let name = scope.as_str().trim_start_matches('/');
@@ -59,6 +59,8 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         has_memory_quota,
         machines,
         architectures,
+        replaced: BTreeSet::new(),
+        is_below_level_8: level.is_some_and(|level| level < Level::V0_5),
     })
 }
 

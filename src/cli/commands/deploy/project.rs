@@ -169,6 +169,12 @@ impl LoadedProject {
         for tree in converted.trees.values().filter(|_| !flags.dry_run) {
             local_images::push_tree(master, tree).await?;
         }
+        if converted.services.iter().any(|service| service.has_stored_command) && !cluster.is_below_level_8 {
+            cluster.replaced = self.replaced_apps(master, &converted).await?;
+            let (again, problems) = self.convert(&cluster, &logins, &moved_tags, &built);
+            problems.check()?;
+            converted = again;
+        }
         let mut request = self.directory.add_to(self.request(&converted));
         super::release::prepare(&mut request, flags).await;
         let response = submit(master, request, force).await?;
@@ -178,6 +184,22 @@ impl LoadedProject {
         let changed =
             after.into_iter().filter(|(id, spec)| cluster.apps.get(id) != Some(spec)).map(|(id, _)| id);
         Ok(Some(StartedProject { converted, changes, changed: changed.collect() }))
+    }
+
+    /// Only the master knows whether a secret has another value. Empty if it would refuse the deployment.
+    async fn replaced_apps(
+        &self,
+        master: &MasterClient,
+        converted: &Converted,
+    ) -> Result<BTreeSet<AppId>, ExitError> {
+        let request = DeployRequest { dry_run: true, ..self.directory.add_to(self.request(converted)) };
+        let response = send(master, Method::POST, "/v1/definitions", Some(Json::of(&request))).await?;
+        let changes = response.body_or_default::<DeployResponse>().preview.unwrap_or_default().changes;
+        Ok(changes
+            .iter()
+            .filter(|it| it.replaces_instances)
+            .filter_map(|it| AppId::parse(&it.id).ok())
+            .collect())
     }
 
     fn request(&self, converted: &Converted) -> DeployRequest {

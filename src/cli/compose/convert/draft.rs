@@ -23,6 +23,8 @@ pub(super) struct Draft<'a> {
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The paths of the fields that contain a secret.
     pub(super) hidden_fields: BTreeSet<String>,
+    /// Whether the command keeps the value of a secret variable, which an earlier deployment has stored in it.
+    pub(super) has_stored_command: bool,
     /// By the paths that violations have.
     origins: BTreeMap<String, Field<'a>>,
 }
@@ -38,6 +40,7 @@ impl<'a> Draft<'a> {
             json,
             secrets: BTreeMap::new(),
             hidden_fields: BTreeSet::new(),
+            has_stored_command: false,
             origins: BTreeMap::new(),
         }
     }

@@ -1,42 +1,63 @@
-//! The networks of a project, which become one, and the names of services in it.
+//! The networks of a project, which become segments of one, and the names of services in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::draft::Draft;
+use super::Cluster;
+use super::draft::{Draft, entry};
 use super::field::Field;
 use super::mounts::is_external;
-use platformd_core::domain::{AppId, RunSpec};
+use platformd_core::domain::{AppId, Membership, RunSpec};
 
 const NETWORK_KEYS: &str =
     "attachable driver driver_opts enable_ipv4 enable_ipv6 external internal ipam labels name";
 const ATTACHMENT_KEYS: &str = "aliases driver_opts gw_priority interface_name ipv4_address ipv6_address link_local_ips mac_address priority";
 
-/// Reports what the one network of a project cannot do.
-pub(super) fn check_networks(root: Field, services: &[Field]) {
-    let attachments = services.iter().flat_map(|service| service.get("networks").entries());
-    let used: BTreeSet<&str> = attachments.map(|attachment| attachment.key).collect();
-    let networks = root.get("networks");
-    // The name of a network that is not defined may come from a secret variable.
-    if used.len() > 1 && !root.has_errors() {
-        let names = Vec::from_iter(used.iter().copied()).join(", ");
-        networks
-            .named("networks")
-            .warn(format!("{names} become one network, in which every service reaches every other"));
+/// The segment of each network by its key, and whether it is internal. Empty if the project has no barriers.
+pub(super) struct Segments<'a>(BTreeMap<&'a str, (&'a str, bool)>);
+
+impl<'a> Segments<'a> {
+    pub(super) fn new(root: Field<'a>, services: &[Field<'a>], cluster: &Cluster) -> Self {
+        let attachments = services.iter().flat_map(|service| service.get("networks").entries());
+        let used: BTreeSet<&str> = attachments.map(|attachment| attachment.key).collect();
+        let mut networks = root.get("networks").entries();
+        networks.retain(|network| used.contains(network.key));
+        check_networks(&networks);
+        // Keys with the same `name` are one network.
+        let (mut keys, mut all) = (BTreeMap::new(), BTreeMap::new());
+        for network in networks {
+            let name = network.get("name").text().unwrap_or_else(|| network.key.to_owned());
+            let segment = *keys.entry(name).or_insert(network.key);
+            all.insert(network.key, (segment, network.get("internal").flag()));
+        }
+        // The services of a profile that is not enabled may be on other networks.
+        let is_divided = cluster.apps.values().filter_map(RunSpec::membership).any(|it| !it.is_default());
+        let has_barriers = is_divided || keys.len() > 1 || all.values().any(|(_, is_internal)| *is_internal);
+        Self(if has_barriers { all } else { BTreeMap::new() })
     }
-    for network in networks.entries().into_iter().filter(|network| used.contains(network.key)) {
+
+    fn of(&self, service: Field) -> Membership {
+        let attached = service.get("networks").entries();
+        let own: Vec<_> = attached.iter().filter_map(|network| self.0.get(network.key)).collect();
+        // With `network_mode: bridge`.
+        let default = (own.is_empty() && !self.0.is_empty()).then_some("default");
+        Membership {
+            segments: own.iter().map(|(name, _)| *name).chain(default).map(str::to_owned).collect(),
+            is_internal: !own.is_empty() && own.iter().all(|(_, is_internal)| *is_internal),
+        }
+    }
+}
+
+/// Reports what the network of a project cannot do.
+fn check_networks(networks: &[Field]) {
+    for &network in networks {
         let driver = network.check_keys(NETWORK_KEYS).get("driver");
         if driver.text().is_some_and(|it| it != "bridge" && it != "overlay") {
             driver.error("only bridge and overlay are supported; remove it, and publish ports");
         }
         if is_external(network) {
             network.warn("an external network is not joined; reach other projects at their published ports");
-        }
-        if network.get("internal").flag() {
-            network
-                .get("internal")
-                .warn("has no effect, so the services can open connections to other hosts");
         }
         if network.get("enable_ipv6").flag() || network.get("enable_ipv4").optional_flag() == Some(false) {
             network.warn("services reach each other over IPv4 only");
@@ -92,7 +113,7 @@ fn is_template(text: &str) -> bool {
 }
 
 impl Draft<'_> {
-    pub(super) fn add_network(&mut self, aliases: &[String]) {
+    pub(super) fn add_network(&mut self, aliases: &[String], segments: &Segments) {
         let (service, mode) = (self.service, self.service.get("network_mode"));
         match mode.text().as_deref() {
             None | Some("host") => {}
@@ -109,7 +130,18 @@ impl Draft<'_> {
             self.set("/networks", json!([{"mode": "host"}]), mode);
             self.set("/portDefinitions", json!([]), mode);
         } else {
-            self.set("/networks", json!([{"mode": "project", "aliases": aliases}]), service.get("networks"));
+            let Membership { segments, is_internal } = segments.of(service);
+            let mut network = json!({"mode": "project", "aliases": aliases});
+            if !segments.is_empty() {
+                *entry(&mut network, "segments") = json!(segments);
+                *entry(&mut network, "internal") = json!(is_internal);
+            }
+            self.set("/networks", [network], service.get("networks"));
+            if is_internal {
+                service.get("ports").warn_if_set(
+                    "are private, since all networks of the service are internal; add another network to open them",
+                );
+            }
             service
                 .get("dns")
                 .refuse_if_set("the names of services would not resolve; set the name servers on the agents");

@@ -124,6 +124,7 @@ impl Deployed {
 }
 
 mod builds;
+mod commands;
 mod data;
 mod front_door;
 mod ports;

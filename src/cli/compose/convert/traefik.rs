@@ -2,6 +2,8 @@
 
 mod middlewares;
 
+use std::collections::BTreeMap;
+
 use super::field::{Field, parse_flag};
 use super::front_door::FrontDoor;
 use super::mounts::is_docker_socket;
@@ -14,6 +16,11 @@ const DEPTH_MAX: usize = 8;
 
 /// The usual names of the entry points for ports 80 and 443.
 const PUBLIC_ENTRY_POINTS: [&str; 6] = ["web", "websecure", "web-secure", "secure", "http", "https"];
+
+/// They keep no client out.
+const HARMLESS_MIDDLEWARES: [&str; 7] =
+    ["redirectscheme", "compress", "headers", "retry", "stripprefix", "addprefix", "buffering"];
+const OWN_PROTECTION: &str = "add 'allowFrom' or 'basicAuth' there, or remove the label";
 
 /// Whether the service is a Traefik that finds containers through Docker. The ingress takes its place.
 pub(super) fn is_traefik(service: Field) -> bool {
@@ -40,11 +47,13 @@ pub(super) struct Traefik<'a> {
     /// Of all services, since one may define a middleware for another.
     labels: Vec<(String, Field<'a>)>,
     is_exposed_by_default: bool,
+    /// The addresses that Traefik's own settings give to entry points.
+    entry_points: BTreeMap<String, String>,
 }
 
 impl<'a> Traefik<'a> {
     pub(super) fn new(services: &[Field<'a>]) -> Self {
-        let mut is_exposed_by_default = true;
+        let (mut is_exposed_by_default, mut entry_points) = (true, BTreeMap::new());
         for service in services.iter().filter(|service| is_traefik(**service)) {
             service.warn("is left out, with its own configuration; the cluster's ingress serves the host names in the labels");
             let arguments =
@@ -55,21 +64,76 @@ impl<'a> Traefik<'a> {
             for (setting, origin) in arguments.chain(variables) {
                 let setting = setting.to_ascii_lowercase();
                 is_exposed_by_default &= !setting.ends_with(".exposedbydefault=false");
+                let address =
+                    setting.split_once("entrypoints.").and_then(|(_, it)| it.split_once(".address="));
+                entry_points.extend(address.map(|(name, address)| (name.to_owned(), address.to_owned())));
                 if setting.contains(".http.middlewares") {
                     origin.error("a middleware of an entry point is not supported, and may protect the services; do its work in them, and remove it");
                 }
             }
         }
-        Self { labels: services.iter().flat_map(|service| labels(*service)).collect(), is_exposed_by_default }
+        Self {
+            labels: services.iter().flat_map(|service| labels(*service)).collect(),
+            is_exposed_by_default,
+            entry_points,
+        }
+    }
+
+    /// Empty if Traefik would ignore the service.
+    fn active_labels(&self, service: Field<'a>) -> Vec<(String, Field<'a>)> {
+        let labels = labels(service);
+        let enable =
+            labels.iter().find(|(name, _)| name == "enable").and_then(|(_, it)| parse_flag(&it.text()?));
+        if enable.unwrap_or(self.is_exposed_by_default) { labels } else { Vec::new() }
+    }
+
+    fn is_public(&self, entry_point: &str) -> bool {
+        let address = self.entry_points.get(entry_point).and_then(|address| address.rsplit_once(':'));
+        let (host, port) = address.unwrap_or_default();
+        ["", "0.0.0.0", "[::]"].contains(&host)
+            && (PUBLIC_ENTRY_POINTS.contains(&entry_point) || ["80", "443"].contains(&port))
+    }
+
+    fn has_only_closed_entry_points(&self, label: Field) -> bool {
+        let value = label.text().unwrap_or_default().to_ascii_lowercase();
+        !value.is_empty() && !value.split(',').any(|name| self.is_public(name.trim()))
+    }
+
+    /// Refuses the labels that restrict access, unless the `own` routes that replace them have a protection, too.
+    pub(super) fn check_replaced(&self, service: Field<'a>, own: &[Route<'a>]) {
+        if own.iter().any(|it| it.front_door.users.is_some() || it.front_door.allow_from.is_some()) {
+            return;
+        }
+        for (name, label) in self.active_labels(service) {
+            let value = label.text().unwrap_or_default().to_ascii_lowercase();
+            let restricts = match *name.split(['.', '[']).collect::<Vec<_>>() {
+                ["http", "routers", _, "entrypoints", ..] => self.has_only_closed_entry_points(label),
+                ["http", "routers", _, "middlewares", ..] => {
+                    value.split(',').any(|it| !self.is_harmless(it.trim()))
+                }
+                ["http", "routers", _, "rule"] => ["clientip(", "header"].iter().any(|it| value.contains(it)),
+                ["http", "routers", _, "tls", "options"] => true,
+                _ => false,
+            };
+            if restricts {
+                label.error(format!(
+                    "may restrict access, but x-platformd's 'host' replaces the labels; {OWN_PROTECTION}"
+                ));
+            }
+        }
+    }
+
+    fn is_harmless(&self, middleware: &str) -> bool {
+        let prefix = format!("http.middlewares.{}.", middleware.split('@').next().unwrap_or_default());
+        let mut kinds =
+            self.labels.iter().filter_map(|(name, _)| name.strip_prefix(&prefix)?.split('.').next());
+        middleware.is_empty() || kinds.next().is_some_and(|kind| HARMLESS_MIDDLEWARES.contains(&kind))
     }
 
     pub(super) fn routes(&self, service: Field<'a>) -> Vec<Route<'a>> {
-        let labels = labels(service);
+        let labels = self.active_labels(service);
         let find = |name: &str| labels.iter().find(|(other, _)| other == name).map(|(_, label)| *label);
         let enable = find("enable");
-        if !enable.and_then(|it| parse_flag(&it.text()?)).unwrap_or(self.is_exposed_by_default) {
-            return Vec::new();
-        }
         let mut routes = Vec::new();
         for (name, label) in &labels {
             match *name.split('.').collect::<Vec<_>>() {
@@ -84,6 +148,9 @@ impl<'a> Traefik<'a> {
                 ["http", "routers", router, option, ..] => {
                     if find(&format!("http.routers.{router}.rule")).is_none() {
                         label.error("the router has no rule; add one with Host(`NAME`)");
+                    }
+                    if option.starts_with("entrypoints") && self.has_only_closed_entry_points(*label) {
+                        label.error("may restrict access, but host names are served to everyone; name a public entry point, or set 'host' and 'allowFrom' in x-platformd");
                     }
                     check_router_option(option, name, *label);
                 }
@@ -110,16 +177,11 @@ impl<'a> Traefik<'a> {
 }
 
 fn check_router_option(option: &str, name: &str, label: Field) {
-    let value = label.text().unwrap_or_default().to_ascii_lowercase();
-    let mut values = value.split(',').map(str::trim).filter(|it| !it.is_empty());
     match option {
         "tls" if name.ends_with(".tls.options") => {
             label.error(
                 "options of TLS are not supported, and may ask for client certificates; remove the label",
             );
-        }
-        "entrypoints" if values.any(|it| !PUBLIC_ENTRY_POINTS.contains(&it)) => {
-            label.warn("has no effect; the host name is served to everyone, on the ports of the ingress");
         }
         "priority" => label.warn("has no effect; the most exact host wins, then the longest path"),
         "middlewares" if !name.ends_with(".middlewares") => {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::draft::{Draft, plain_name};
 use super::field::Field;
-use super::{EXTENSION, Inputs};
+use super::{EXTENSION, Inputs, commands};
 use crate::compose::problems::Place;
 use crate::compose::project::Value as NodeValue;
 use platformd_core::domain::release::HIDDEN_FIELDS_LABEL;
@@ -54,7 +54,7 @@ impl<'a> SecretVariables<'a> {
         secrets
     }
 
-    fn is_secret(&self, name: &str, value: &str) -> bool {
+    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
         // Such as `REQUIRE_AUTH=true`.
         let is_switch = super::field::parse_flag(value).is_some() || value.len() == 1;
         self.marked.contains(name)
@@ -189,14 +189,18 @@ impl<'a> Draft<'a> {
     pub(super) fn warn_about_exposed_secrets(&mut self, secrets: &SecretVariables<'a>) {
         let own = self.service.entries().into_iter().filter(|key| !EXEMPT_KEYS.contains(&key.key));
         for key in own.chain(secrets.links.iter().copied()) {
+            let is_command = commands::KEYS.contains(&key.key);
+            if is_command && !self.has_stored_command {
+                continue;
+            }
             let mut found = BTreeMap::new();
             secrets.find(key, &mut found);
             for ((name, word), field) in found {
                 let mut paths = BTreeSet::new();
                 find_fields(&self.json, "", word, &mut paths);
-                if !paths.is_empty() {
+                if !paths.is_empty() && !is_command {
                     field.named(key.key).warn(format!(
-                        "every viewer of the app can read {name} here; pass it in 'environment', and let a shell expand $${name}"
+                        "every viewer of the app can read {name} here; pass it in 'environment' or the command"
                     ));
                 }
                 self.hidden_fields.extend(paths);

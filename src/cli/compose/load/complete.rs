@@ -184,7 +184,7 @@ fn read_label_files(reader: &mut Reader, service: &mut Node) {
 fn add_below(service: &mut Node, key: &str, Entries { values, places }: Entries) {
     let Some(map) = service.or_insert(key, tree::empty_map()).and_then(Node::map_mut) else { return };
     for ((name, value), place) in values.into_iter().zip(places.into_values()) {
-        map.entry(name).or_insert(Node { value: Value::Text(value), place });
+        map.entry(name).or_insert(Node { value: Value::Text(value), place, substitution: None });
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::reader::Reader;
 use crate::compose::problems::Place;
-use crate::compose::project::Substitution;
+use crate::compose::project::{Insertion, Substitution};
 
 pub(super) type Variables = BTreeMap<String, String>;
 
@@ -89,18 +89,25 @@ fn interpolate<'a>(
     place: &Place,
     layers: &[&Variables],
 ) -> Option<(Result<String, Failure<'a>>, Vec<&'a str>)> {
-    let mut run = Run { layers, result: String::new(), unset: Vec::new(), inserted: Variables::new() };
+    let mut run = Run {
+        layers,
+        result: String::new(),
+        unset: Vec::new(),
+        inserted: Variables::new(),
+        insertions: Vec::new(),
+    };
     let outcome = run.text(text, 0);
     reader.count_text(place, run.result.len())?;
     run.unset.iter().try_for_each(|_| reader.count(place, 0))?;
     if !run.unset.is_empty() {
         reader.incomplete_values.insert((place.clone(), run.result.clone()));
     }
-    if !run.inserted.is_empty() {
+    if !run.insertions.is_empty() {
         reader.substitutions.push(Substitution {
             place: place.clone(),
             result: run.result.clone(),
             variables: run.inserted,
+            insertions: run.insertions,
         });
     }
     Some((outcome.map(|()| run.result), run.unset))
@@ -111,6 +118,7 @@ struct Run<'a, 'b> {
     result: String,
     unset: Vec<&'a str>,
     inserted: Variables,
+    insertions: Vec<Insertion>,
 }
 
 impl<'a, 'b> Run<'a, 'b> {
@@ -141,12 +149,12 @@ impl<'a, 'b> Run<'a, 'b> {
         let value: Option<&'b String> = self.layers.iter().find_map(|layer| layer.get(name));
         if rest.is_empty() {
             self.unset.extend(value.is_none().then_some(name));
-            return self.insert(name, value.map_or("", String::as_str));
+            return self.insert(name, value);
         }
         let value = value.filter(|value| !(value.is_empty() && rest.starts_with(':')));
         let operation = rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1);
         match (operation, value) {
-            (Some(("-" | "?", _)), Some(value)) => self.insert(name, value),
+            (Some(("-" | "?", _)), Some(_)) => self.insert(name, value),
             (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => self.text(other, depth + 1),
             (Some(("+", _)), None) => Ok(()),
             (Some(("?", reason)), None) => Err(Failure::Required { name, reason }),
@@ -154,10 +162,13 @@ impl<'a, 'b> Run<'a, 'b> {
         }
     }
 
-    fn insert(&mut self, name: &str, value: &str) -> Result<(), Failure<'a>> {
-        self.push(value)?;
-        if !value.is_empty() {
-            self.inserted.insert(name.to_owned(), value.to_owned());
+    fn insert(&mut self, name: &str, value: Option<&String>) -> Result<(), Failure<'a>> {
+        let start = self.result.len();
+        self.push(value.map_or("", String::as_str))?;
+        let range = start..self.result.len();
+        self.insertions.push(Insertion { name: name.to_owned(), range, is_set: value.is_some() });
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            self.inserted.insert(name.to_owned(), value.clone());
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ pub(super) fn merge(base: &mut Node, later: Node, path: &[&str]) {
         }
         (Value::List(list), Value::List(items)) if !is_replaced => list.extend(items),
         (_, Value::Null) if !is_replaced => {}
-        (_, value) => *base = Node { value, place: later.place },
+        (_, value) => *base = Node { value, place: later.place, substitution: later.substitution },
     }
 }
 

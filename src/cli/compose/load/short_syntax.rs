@@ -131,7 +131,23 @@ pub(super) fn device(reader: &mut Reader, written: &str, place: &Place) -> Optio
 
 /// Splits a command as a shell would, but runs and expands nothing. It ends at the first operator.
 pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option<Value> {
-    let mut words = Vec::new();
+    let (words, is_cut) = match split_command(written) {
+        Ok(split) => split,
+        Err(problem) => return reader.refuse(place, problem),
+    };
+    if is_cut {
+        reader.warn(
+            place,
+            "as in Compose, the command ends at its first ; & | < or >; for a shell, use sh -c '...'",
+        );
+    }
+    words.iter().skip(1).try_for_each(|_| reader.count(place, 0))?;
+    Some(tree::list(place, words.into_iter().map(Value::Text)))
+}
+
+/// The words of a command, and whether an operator of the shell has ended it.
+pub(in crate::compose) fn split_command(written: &str) -> Result<(Vec<String>, bool), &'static str> {
+    let (mut words, mut is_cut) = (Vec::new(), false);
     let mut word: Option<String> = None;
     // The open quote, and the end of an open `$(...)` or `` `...` ``, which stays as it is.
     let (mut quote, mut substitution) = (None, None);
@@ -148,7 +164,7 @@ pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option
                     Some('n') => '\n',
                     Some('t') => '\t',
                     Some(escaped) => escaped,
-                    None => return reader.refuse(place, invalid),
+                    None => return Err(invalid),
                 };
             }
             ('"' | '\'', _, None) if quote.is_none_or(|open| open == character) => {
@@ -158,27 +174,21 @@ pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option
             }
             (_, Some(_), _) => {}
             (_, None, Some(end)) if end == character => substitution = None,
-            ('(', None, Some(')')) => return reader.refuse(place, invalid),
+            ('(', None, Some(')')) => return Err(invalid),
             (_, None, Some(_)) => {}
             ('`', ..) => substitution = Some('`'),
             ('(', ..) if word.as_ref().is_some_and(|word| word.ends_with('$')) => substitution = Some(')'),
             ('(' | ')', ..) => {
-                return reader.refuse(place, "'(' and ')' need quotes in a command; write it as a list");
+                return Err("'(' and ')' need quotes in a command; write it as a list");
             }
             (' ' | '\t' | '\r' | '\n', ..) => {
-                if let Some(word) = word.take() {
-                    reader.count(place, 0)?;
-                    words.push(word);
-                }
+                words.extend(word.take());
                 continue;
             }
             (';' | '&' | '|' | '<' | '>', ..) => {
                 // In `2>file`, the number belongs to the operator.
                 word.take_if(|word| character == '>' && word.parse::<u32>().is_ok());
-                reader.warn(
-                    place,
-                    "as in Compose, the command ends at its first ; & | < or >; for a shell, use sh -c '...'",
-                );
+                is_cut = true;
                 break;
             }
             _ => {}
@@ -186,7 +196,8 @@ pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option
         word.get_or_insert_default().push(character);
     }
     if quote.is_some() || substitution.is_some() {
-        return reader.refuse(place, invalid);
+        return Err(invalid);
     }
-    Some(tree::list(place, words.into_iter().chain(word).map(Value::Text)))
+    words.extend(word);
+    Ok((words, is_cut))
 }

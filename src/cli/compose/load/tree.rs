@@ -10,7 +10,7 @@ pub(super) type Map = BTreeMap<String, Node>;
 
 impl Node {
     pub(super) fn at(place: &Place, value: Value) -> Self {
-        Self { value, place: place.clone() }
+        Self { value, place: place.clone(), substitution: None }
     }
 
     pub(super) fn text(&self) -> Option<&str> {

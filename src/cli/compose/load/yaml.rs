@@ -200,6 +200,7 @@ impl<'a> Expansion<'a, '_> {
     fn node(&mut self, yaml: &'a Yaml) -> Option<Node> {
         let Yaml { content, place, .. } = yaml;
         self.reader.count(place, yaml.written().map_or(0, |(text, _)| text.len()))?;
+        let position = self.reader.substitutions.len();
         let value = match &**content {
             Content::Plain(text) => scalars::plain(text).unwrap_or_else(|| self.text(text, place)),
             Content::Text(text) => self.text(text, place),
@@ -221,7 +222,8 @@ impl<'a> Expansion<'a, '_> {
                 Value::Map(map)
             }
         };
-        Some(Node::at(place, value))
+        let has_variables = matches!(value, Value::Text(_)) && self.reader.substitutions.len() > position;
+        Some(Node { substitution: has_variables.then_some(position), ..Node::at(place, value) })
     }
 
     fn text(&mut self, text: &str, place: &Place) -> Value {

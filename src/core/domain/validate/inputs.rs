@@ -1,6 +1,7 @@
 //! Checks what a task gets from its agent besides the image: artifacts, secrets and limits.
 
 use super::{Violations, are_distinct};
+use crate::domain::command_secret;
 use crate::domain::hidden::{ENV_PARAMETER, HIDDEN};
 use crate::domain::{ARTIFACT_SCHEMES, Limit, Millionths, RunSpec, Scalar, UnreachableStrategy, Volume};
 
@@ -113,6 +114,13 @@ pub(super) fn check_hidden_values(spec: &RunSpec, violations: &mut Violations) {
     for (at, (key, value)) in parameters.enumerate() {
         if key == ENV_PARAMETER && value.split_once('=').is_some_and(|(_, value)| value == HIDDEN) {
             violations.add(format!("/container/docker/parameters({at})"), message);
+        }
+    }
+    for (path, text) in spec.commands() {
+        violations.require(text != HIDDEN, path, message);
+        for name in command_secret::names(text).filter(|name| !spec.secrets.contains_key(*name)) {
+            violations
+                .add(path, format!("uses the secret '{name:.100}', which is not in 'secrets'; add it there"));
         }
     }
 }

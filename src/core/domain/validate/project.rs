@@ -1,7 +1,7 @@
 //! Checks the fields of apps that belong to a project.
 
 use super::Violations;
-use crate::domain::project::ALIASES_MAX;
+use crate::domain::project::{ALIASES_MAX, SEGMENTS_MAX};
 use crate::domain::{AppId, Network, RunSpec, UnreachableStrategy};
 
 /// Source: the longest label in DNS.
@@ -15,7 +15,7 @@ pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violati
     let is_in_group = id.and_then(AppId::project).is_some();
     let needs_group = "is only for an app in a group, such as /shop/web";
     for (at, network) in spec.networks.iter().enumerate() {
-        let Network::Project { aliases } = network else { continue };
+        let Network::Project { aliases, membership } = network else { continue };
         let path = format!("/networks({at})");
         violations.require(is_in_group, &path, needs_group);
         violations.check_count(aliases.len(), ALIASES_MAX, &format!("{path}/aliases"));
@@ -23,6 +23,10 @@ pub(super) fn check(id: Option<&AppId>, spec: &RunSpec, violations: &mut Violati
         let are_aliases = aliases.iter().all(|alias| alias.len() <= 253 && is_alias(alias));
         let message = "must be host names of letters, digits, '_', '-' and '.'";
         violations.require(are_aliases, &format!("{path}/aliases"), message);
+        let (segments, path) = (&membership.segments, format!("{path}/segments"));
+        violations.check_count(segments.len(), SEGMENTS_MAX, &path);
+        let message = "must be names of at most 100 letters, digits, '_', '-' and '.'";
+        violations.require(segments.iter().all(|name| is_name(name, DIRECTORY_BYTES_MAX)), &path, message);
     }
     let has_image = spec.image().is_some();
     for (at, volume) in spec.container.iter().flat_map(|container| &container.volumes).enumerate() {

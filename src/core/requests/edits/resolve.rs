@@ -194,6 +194,7 @@ impl Resolver<'_> {
         if self.state.level() < Level::V0_5 {
             if spec.lifecycle.stays_on_agent
                 || spec.lifecycle.priority != 0
+                || spec.has_segments_or_command_secrets()
                 || spec.upgrade.options.ignore_image_check.is_some()
             {
                 return Err(RequestError::NeedsLevel(Level::V0_5));

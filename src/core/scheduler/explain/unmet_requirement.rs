@@ -27,6 +27,8 @@ pub enum UnmetRequirement {
     /// The app runs in a container, and the agent cannot start containers, for this reason.
     CannotStartContainers(String),
     NoProjectNetwork(String),
+    /// The app has a private or protected port, and the agent cannot close it, for this reason.
+    NoFirewall(String),
     /// The image, which the masters store, is for another processor.
     Architecture {
         image: Architecture,
@@ -149,6 +151,8 @@ impl<'a> AgentCheck<'a> {
         unmet.extend(architectures.map(|(image, agent)| UnmetRequirement::Architecture { image, agent }));
         let problem = info.projects.problem.as_ref().filter(|_| needed.project_network);
         unmet.extend(problem.cloned().map(UnmetRequirement::NoProjectNetwork));
+        let problem = info.firewall_problem.as_ref().filter(|_| needed.firewall);
+        unmet.extend(problem.cloned().map(UnmetRequirement::NoFirewall));
         for (position, constraint) in self.constraints.iter().enumerate() {
             let violation = constraint.violation(agent);
             unmet.extend(violation.map(|violation| UnmetRequirement::Constraint {
@@ -217,6 +221,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(_) => "cannotStartTasks",
             Self::CannotStartContainers(_) => "cannotStartContainers",
             Self::NoProjectNetwork(_) => "noProjectNetwork",
+            Self::NoFirewall(_) => "noFirewall",
             Self::Architecture { .. } => "architecture",
             Self::CannotStartProcesses => "cannotStartProcesses",
             Self::TooOld { .. } => "tooOld",
@@ -254,6 +259,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
             Self::NoProjectNetwork(_) => return "cannot provide the network of a project".to_owned(),
+            Self::NoFirewall(_) => return "cannot close private ports".to_owned(),
             Self::Architecture { .. } => "another architecture than the image",
             Self::TooOld { .. } => return format!("{is} too old"),
             Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
@@ -302,9 +308,10 @@ impl UnmetRequirement {
                 return None;
             }
             Self::Unreachable { since } => format!("since {since}"),
-            Self::CannotStartTasks(why) | Self::CannotStartContainers(why) | Self::NoProjectNetwork(why) => {
-                why.clone()
-            }
+            Self::CannotStartTasks(why)
+            | Self::CannotStartContainers(why)
+            | Self::NoProjectNetwork(why)
+            | Self::NoFirewall(why) => why.clone(),
             Self::Architecture { image, agent } => format!("{agent}; the image is for {image}"),
             Self::TooOld { version } => format!("version {version}; upgrade the agent"),
             Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),

@@ -1,13 +1,13 @@
 //! Settings that differ between masters or do not work on a machine, and agents at a wrong address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{KnownMaster, LeaderFacts};
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{AgentStatus, MasterReport, Setting};
 use platformd_core::scheduler::agent_status;
-use platformd_core::state::{AgentRow, ClusterState};
+use platformd_core::state::{AgentRow, ClusterState, InstanceRow};
 
 /// Maximum number of problems of agents, of each kind.
 const AGENT_PROBLEMS_MAX: usize = 20;
@@ -34,9 +34,23 @@ pub(super) fn problems(state: &ClusterState, facts: &LeaderFacts) -> Vec<Problem
         );
         Some(of_agent(ProblemCode::AgentAddressUnreachable, row, message))
     });
+    let open =
+        ready().filter_map(|row| Some(of_agent(ProblemCode::PrivatePortOpen, row, open_ports(state, row)?)));
     let mut problems = master_problems(state, &facts.masters);
+    problems.extend(open.take(AGENT_PROBLEMS_MAX));
     problems.extend(failing.take(AGENT_PROBLEMS_MAX).chain(unreached.take(AGENT_PROBLEMS_MAX)));
     problems
+}
+
+fn open_ports(state: &ClusterState, row: &AgentRow) -> Option<String> {
+    let reason = row.info.firewall_problem.as_ref()?;
+    let is_private = |row: &&InstanceRow| {
+        state.app_version_of(row).is_some_and(|it| it.spec.private_host_ports().next().is_some())
+    };
+    let apps: BTreeSet<&str> =
+        state.live_instances_on(&row.info.id).filter(is_private).map(|row| row.app.as_str()).collect();
+    let more = if apps.len() > 1 { format!(" and {} more", apps.len() - 1) } else { String::new() };
+    Some(format!("the private ports of {}{more} are open to all here: {reason}", apps.first()?))
 }
 
 fn failure(setting: &str, reason: &str) -> String {
@@ -51,7 +65,7 @@ fn agent_failures(state: &ClusterState, row: &AgentRow) -> Vec<String> {
         row.machine.iter().flat_map(|it| &it.problems).map(|(setting, reason)| failure(setting, reason));
     let no_proxy = (state.guards_ports() && !info.has_proxy && !is_local).then(|| {
         let reason = "the ports of its tasks are open to all; remove proxy = \"off\" from its settings";
-        failure(Setting::TrustedNetworks.name(), reason)
+        failure(Setting::AssignedPorts.name(), reason)
     });
     reported.chain(no_proxy).collect()
 }

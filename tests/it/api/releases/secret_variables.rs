@@ -3,11 +3,10 @@
 use super::*;
 
 /// Each is the rest of a service, with `@@` in place of a secret variable.
-const READABLE: [&str; 18] = [
+const READABLE: [&str; 17] = [
     "command: 'redis-server --requirepass @@'",
     "command: [redis-server, '@@']",
     "entrypoint: [start, '@@'], command: [now]",
-    "entrypoint: '@@'",
     "healthcheck: {test: 'ping -p@@'}",
     "healthcheck: {test: [CMD, ping, '@@']}",
     "labels: {note: '@@'}",
@@ -111,4 +110,46 @@ async fn restarts_nothing_to_hide_what_an_earlier_deployment_has_stored() {
     shop.hides("deploy . --dry-run", &[]).await;
     shop.hides("deploy . -d", &["change its value to hide it"]).await;
     assert_eq!(shop.started("db"), db);
+}
+
+#[tokio::test]
+async fn converts_a_stored_command_at_its_next_real_change_and_hides_it_from_viewers_until_then() {
+    for variables in ["DB_PASSWORD=hunter1\nTAG=2\nKEY=a", "DB_PASSWORD=hunter1\nTAG=1\nKEY=b"] {
+        let mut shop = Shop::new();
+        let keys = "command: 'serve ${DB_PASSWORD}', healthcheck: {test: 'ping ${DB_PASSWORD}'}";
+        let text =
+            format!("name: shop\nservices: {{db: {{image: 'a:${{TAG}}', environment: [KEY], {keys}}}}}");
+        shop.write("compose.yaml", &text.replace("${DB_PASSWORD}", "hunter1"));
+        shop.write(".env", "DB_PASSWORD=hunter1\nTAG=1\nKEY=a");
+        shop.hides("deploy . -d", &[]).await;
+        let db = shop.started("db");
+        shop.write("compose.yaml", &text);
+        shop.hides("deploy . -d", &[]).await;
+        assert_eq!((shop.started("db"), &shop.spec("db").args[1]), (db, &"hunter1".to_owned()));
+        let for_viewers = shop.cluster.state.current(&id("db")).unwrap().without_values();
+        assert!(!format!("{for_viewers:?}").contains("hunter"), "{for_viewers:?}");
+
+        shop.write(".env", variables);
+        shop.hides("deploy . --dry-run", &[]).await;
+        shop.hides("deploy . -d", &[]).await;
+        assert_eq!(shop.spec("db").args, ["serve", "{{secret:command.DB_PASSWORD}}"]);
+        assert!(!format!("{:?}", shop.spec("db")).contains("hunter"));
+    }
+}
+
+#[tokio::test]
+async fn rollback_of_a_release_restores_the_secret_of_its_command() {
+    let mut shop = Shop::new();
+    shop.write(
+        "compose.yaml",
+        "name: shop\nservices: {web: {image: 'a:1', restart: always, command: 'serve $API_KEY'}}",
+    );
+    let mut revisions = Vec::new();
+    for key in ["hunter1", "hunter2"] {
+        shop.write(".env", &format!("API_KEY={key}"));
+        shop.hides("deploy . -d", &[]).await;
+        revisions.push(shop.spec("web").secret_revisions);
+    }
+    shop.hides("rollback shop -d", &[]).await;
+    assert!(shop.spec("web").secret_revisions == revisions[0] && revisions[0] != revisions[1]);
 }

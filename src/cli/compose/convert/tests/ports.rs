@@ -114,18 +114,60 @@ fn refuses_to_drop_what_may_protect_a_service() {
 }
 
 #[test]
-fn warns_about_networks_that_lose_their_effect() {
-    let deployed = Shop::new().deploy(
-        "services:
-  web: {image: web, networks: [front, back]}
-  db: {image: db, networks: {back: {aliases: [pg, web]}}}
+fn refuses_a_closed_entry_point_and_a_protection_that_own_host_names_would_drop() {
+    let (mut shop, router) = (Shop::new(), "traefik.http.routers.web");
+    let with_points = |names: &str| TRAEFIK.replace("team: shop", &format!("{router}.entrypoints: {names}"));
+    shop.refuses(&with_points("vpn"), &[(16, "may restrict access")]);
+    let address =
+        |text: &str, setting: &str| text.replace("=false]", &format!("=false, '--entryPoints.{setting}']"));
+    shop.refuses(&address(&with_points("web"), "web.address=10.8.0.1:80"), &[(16, "may restrict access")]);
+    shop.deploy(&with_points("vpn, websecure"));
+    shop.deploy(&address(&with_points("outside"), "outside.address=:443"));
+
+    let own = |text: &str, more: &str| {
+        text.replace("depends_on: [proxy]", &format!("x-platformd: {{host: a.example, port: 80{more}}}"))
+    };
+    shop.deploy(&own(TRAEFIK, ""));
+    for (text, line) in [
+        (with_points("vpn"), 16),
+        (TRAEFIK.replace("tls@docker", "tls, auth"), 14),
+        (TRAEFIK.replace("PathPrefix(`/api`)", "ClientIP(`10.0.0.1`)"), 13),
+    ] {
+        shop.refuses(&own(&text, ""), &[(line, "add 'allowFrom' or 'basicAuth'")]);
+        shop.deploy(&own(&text, ", allowFrom: 10.0.0.0/8"));
+    }
+}
+
+#[test]
+fn records_networks_without_a_restart() {
+    let text = "services:
+  web: {image: web, networks: [front, same]}
+  db: {image: db, ports: ['5432:5432'], networks: {back: {aliases: [pg, web]}}}
 networks:
   front: {external: true}
-  back: {internal: true}
-",
+  back: {internal: true, name: one}
+  same: {internal: true, name: one}
+";
+    let mut shop = Shop::new();
+    let merged = shop.deploy(&text.replace("front, ", "").replace("internal: true, ", ""));
+    assert_eq!(merged.get("web", "/networks/0/segments"), Value::Null);
+    shop.cluster.is_below_level_8 = true;
+    shop.refuses(text, &[(2, "0.5.0 on all masters"), (3, "0.5.0 on all masters")]);
+    shop.cluster.is_below_level_8 = false;
+    let deployed = shop.deploy(text);
+    expect_lines(
+        &deployed.warnings,
+        &[(3, "'web' leads only to web"), (3, "are private"), (5, "not joined")],
     );
-    let expected =
-        [(3, "'web' leads only to web"), (4, "back, front become one"), (5, "not joined"), (6, "internal")];
-    expect_lines(&deployed.warnings, &expected);
-    assert_eq!(deployed.get("db", "/networks/0/aliases"), json!(["pg"]));
+    let network = |name| deployed.get(name, "/networks/0");
+    assert_eq!(
+        network("db"),
+        json!({"mode": "project", "aliases": ["pg"], "segments": ["back"], "internal": true})
+    );
+    assert_eq!(
+        [&network("web")["segments"], &network("web")["internal"]],
+        [&json!(["back", "front"]), &json!(false)]
+    );
+    let [before, after] = [&merged, &deployed].map(|it| it.service("db").spec.as_ref().unwrap());
+    assert_eq!((after.diff(before), after.is_private_port(0)), (SpecChange::Scale, true));
 }
