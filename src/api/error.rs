@@ -191,6 +191,7 @@ impl From<ServiceError> for ApiError {
             ServiceError::Locked(by) => {
                 Self::with_body(StatusCode::CONFLICT, locked_json(&by)).with_code(ErrorCode::Locked)
             }
+            ServiceError::Outdated(text) => Self::new(StatusCode::PRECONDITION_FAILED, text),
             ServiceError::CannotPromote(..) => Self::new(StatusCode::CONFLICT, error.to_string()),
             ServiceError::TooManyDeployments(max, group) => Self::new(
                 StatusCode::FORBIDDEN,

@@ -113,10 +113,16 @@ fn path_parameters(path: &str) -> Vec<Value> {
         .collect()
 }
 
+const WAIT_QUERY: [crate::route::Parameter; 2] = [
+    ("wait", FLAG, "Answer when the deployment has ended, and with 424 unless it has succeeded"),
+    ("waitSeconds", NUMBER, "The longest wait; 1800 by default"),
+];
+
 fn operation_json(route: &Route) -> Value {
     let is_own = |name: &str| route.parameters.iter().any(|(own, ..)| *own == name);
     let shared = QUERY.iter().filter(|(name, ..)| route.query.contains(name) && !is_own(name));
-    let query = shared.chain(&route.parameters).map(|(name, kind, description)| {
+    let waits = WAIT_QUERY.iter().filter(|(name, ..)| route.has_wait_parameter(name));
+    let query = shared.chain(&route.parameters).chain(waits).map(|(name, kind, description)| {
         json!({ "name": name, "in": "query", "description": description, "schema": { "type": kind } })
     });
     let tag = match route.dialect {

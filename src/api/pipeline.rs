@@ -1,6 +1,7 @@
 //! The steps that every request to a master passes before and after its handler.
 
 mod old_masters;
+mod wait;
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -85,7 +86,13 @@ async fn respond(context: &Context, resolved: Resolved, mut request: Request) ->
     if route.served_by == ServedBy::AnyMaster {
         return Box::pin(locally(request)).await;
     }
-    Box::pin(leader_proxy::forward_unless_leader(context, route, request, locally)).await
+    let wait = match wait::Wait::of(route, &request) {
+        Ok(wait) => wait,
+        Err(error) => return error.into_response(),
+    };
+    let response = Box::pin(leader_proxy::forward_unless_leader(context, route, request, locally)).await;
+    let Some(wait) = wait else { return response };
+    Box::pin(wait.for_result(context, response)).await
 }
 
 /// For handlers that may take as long as the client wants.
@@ -140,9 +147,9 @@ fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
     if !route.rules.rejects_unknown_parameters || route.is_refusal() {
         return Ok(());
     }
-    let Some(name) = query
-        .names()
-        .find(|name| !["dc", "accept"].contains(name) && route.query.iter().all(|known| known != name))
+    let is_common = |name: &&str| ["dc", "accept"].contains(name) || route.has_wait_parameter(name);
+    let Some(name) =
+        query.names().find(|name| !is_common(name) && route.query.iter().all(|known| known != name))
     else {
         return Ok(());
     };

@@ -158,6 +158,15 @@ impl Route {
         matches!(self.dialect, Dialect::Marathon | Dialect::Metronome) || self.path == "/v1/definitions"
     }
 
+    /// Whether it takes this parameter because it can start a deployment. All such routes take `force`.
+    pub(super) fn has_wait_parameter(&self, name: &str) -> bool {
+        matches!(self.dialect, Dialect::Marathon | Dialect::Native)
+            && ["wait", "waitSeconds"].contains(&name)
+            && self.query.contains(&"force")
+            && self.parameters.iter().all(|(own, ..)| *own != "force")
+            && !self.is_read_only
+    }
+
     /// Adds query parameters that `openapi` describes. Spaces separate the names.
     pub(super) fn query(mut self, names: &'static str) -> Self {
         self.query.extend(names.split(' '));

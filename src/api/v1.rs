@@ -29,7 +29,7 @@ pub(super) mod join;
 pub(super) mod logs;
 mod machines;
 pub(super) mod member_changes;
-mod progress;
+pub(crate) mod progress;
 mod projects;
 mod prometheus;
 mod quotas;

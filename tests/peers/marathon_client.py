@@ -112,6 +112,28 @@ def use_queue_and_deployments():
     wait("the app is gone", lambda: not client.list_queue())
 
 
+def release_by_polling():
+    def release(command, seconds):
+        app = MarathonApp(cmd=command, cpus=0.1, mem=16, instances=1)
+        deployment = client.update_app("/client/polled", app)["deploymentId"]
+        deadline = time.monotonic() + seconds
+        while deployment in [it.id for it in client.list_deployments()]:
+            if time.monotonic() > deadline:
+                return deployment
+            time.sleep(0.1)
+        return None
+
+    assert release("exec sleep 1000", SECONDS_MAX) is None
+    tasks = running("/client/polled", 1)
+    failed = release("exit 1", 1)
+    wait("the rollback", lambda: client.get_app("/client/polled").cmd == "exec sleep 1000")
+    wait("only the failed deployment is left", lambda: [it.id for it in client.list_deployments()] == [failed])
+    assert [it.id for it in client.get_app("/client/polled").deployments] == [failed]
+    assert client.delete_deployment(failed)["deploymentId"] != failed
+    assert running("/client/polled", 1) == tasks and not client.list_deployments()
+    client.delete_app("/client/polled")
+
+
 def main():
     threading.Thread(target=count_events, daemon=True).start()
     wait("the event stream", lambda: events["event_stream_attached"])
@@ -122,6 +144,7 @@ def main():
     use_apps()
     use_groups()
     use_queue_and_deployments()
+    release_by_polling()
     client.delete_app("/client/web")
     try:
         client.get_app("/client/web")

@@ -3,9 +3,7 @@
 //! Marathon has two kinds of checks with different rules: its own (`HTTP`, `TCP`) and those that Mesos runs on the agent
 //! (`MESOS_HTTP`, `MESOS_TCP`, `COMMAND`).
 
-use std::collections::BTreeSet;
-
-use platformd_core::domain::{HealthCheck, HealthResult, LaunchCheck, TaskLaunch, Timestamp};
+use platformd_core::domain::{HealthCheck, HealthResult, Timestamp};
 
 /// Number of consecutive failures that are reported individually. After that, only the 16th, 32nd, 64th and so on are
 /// reported, to limit the load on the masters.
@@ -21,18 +19,6 @@ pub(crate) struct ProbeResult {
     pub(crate) response: Option<String>,
     /// Whether this is one of the extra probes right after the start of the task. Their failures do not count.
     pub(crate) is_early: bool,
-}
-
-/// The checks that the agent runs: all Marathon checks and, as in Mesos, only the first Mesos check per container.
-pub(crate) fn executed_checks(launch: &TaskLaunch) -> Vec<LaunchCheck> {
-    let container = |check: &LaunchCheck| launch.container_of_check(check.index).map(|it| &it.name);
-    let (mut executed, mut containers) = (Vec::new(), BTreeSet::new());
-    for check in &launch.health_checks {
-        if !check.check.protocol.is_mesos() || containers.insert(container(check)) {
-            executed.push(check.clone());
-        }
-    }
-    executed
 }
 
 /// Adds `probe` to `results`, and returns whether to report them. Ignores failures in the grace period, which ends with
@@ -181,30 +167,5 @@ mod tests {
         assert_eq!(reported, [1, 4, 5, 6]);
         let reported = evaluate_all(&a_check(HealthProtocol::Http, 0, 0), &"-".repeat(100)).1;
         assert_eq!(reported, [1, 2, 3, 4, 5, 6, 7, 8, 16, 32, 64]);
-    }
-
-    #[test]
-    fn runs_only_first_mesos_check_per_container() {
-        let kinds =
-            [HealthProtocol::Http, HealthProtocol::Command, HealthProtocol::MesosTcp, HealthProtocol::Tcp];
-        let launch = |(index, kind): (u32, &HealthProtocol)| LaunchCheck {
-            index,
-            check: a_check(*kind, 3, 0),
-            host_port: None,
-        };
-        let executed = |launch: &TaskLaunch| -> Vec<u32> {
-            executed_checks(launch).iter().map(|check| check.index).collect()
-        };
-        let mut pod = a_launch("a");
-        pod.health_checks = (0u32..).zip(&kinds).map(launch).collect();
-        assert_eq!(executed(&pod), [0, 1, 3]);
-        let (first, second) = pod.health_checks.split_at(2);
-        pod.containers = [("first", first), ("second", second)]
-            .map(|(name, checks)| PodContainer {
-                name: name.to_owned(),
-                launch: TaskLaunch { health_checks: checks.to_vec(), ..a_launch("a") },
-            })
-            .to_vec();
-        assert_eq!(executed(&pod), [0, 1, 2, 3]);
     }
 }

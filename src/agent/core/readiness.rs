@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
-use super::health_evaluation::executed_checks;
 use super::task::Task;
 use super::task_network::TaskNetwork;
 use platformd_core::domain::{PortProtocol, ReadinessResult, TaskState};
@@ -18,11 +17,11 @@ use platformd_core::domain::{PortProtocol, ReadinessResult, TaskState};
 const CHECK_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 
 impl Task {
-    /// Whether each health check that the agent runs passed last time, and the readiness check has passed.
+    /// Whether each health check passed last time, and the readiness check has passed.
     pub(crate) fn passes_checks(&self) -> bool {
         let results = &self.record.status.health;
         let passes = |index: u32| results.iter().any(|result| result.check == index && result.alive);
-        let checks = executed_checks(&self.record.launch);
+        let checks = &self.record.launch.health_checks;
         checks.iter().all(|launch| passes(launch.index)) && self.has_passed_readiness_check()
     }
 

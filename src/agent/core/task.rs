@@ -333,7 +333,7 @@ impl Task {
     pub(crate) fn start_health_checks(&self, is_new_task: bool, batch: &mut EffectBatch) {
         if self.has_checks() {
             let launch = &self.record.launch;
-            let checks = health_evaluation::executed_checks(launch).into_iter();
+            let checks = launch.health_checks.iter().cloned();
             batch.act(Effect::StartHealthChecks {
                 task: self.record.task().clone(),
                 checks: checks.map(|check| (self.record.health_check_target(check.index), check)).collect(),

@@ -123,7 +123,10 @@ impl Fetcher {
         let extracted = sandbox.with_file_name(EXTRACTED);
         task_dir::remove(&extracted).map_err(|error| error.to_string())?;
         fs::create_dir(&extracted).map_err(|error| error.to_string())?;
-        extract(&target, &extracted)?;
+        extract(&target, &extracted).inspect_err(|_| {
+            // It may be an error page that came with status 200.
+            let _may_not_be_cached = fs::remove_file(self.cache.join(cache_name(artifact)));
+        })?;
         let parent = Path::new(name).parent().unwrap_or(Path::new(""));
         move_into_sandbox(&extracted, sandbox, parent).map_err(|error| error.to_string())
     }
@@ -135,8 +138,7 @@ impl Fetcher {
         target: &Path,
         cancelled: &CancellationToken,
     ) -> Result<(), String> {
-        let hash = digest(&SHA256, artifact.uri.as_bytes());
-        let name = hex::encode(hash);
+        let name = cache_name(artifact);
         let cached = self.cache.join(&name);
         let lock = Arc::clone(self.downloads.lock().entry(name.clone()).or_default());
         let guard = loop {
@@ -198,6 +200,10 @@ impl Fetcher {
         }
         download::copy(move || File::open(real).map_err(|error| error.to_string()), target, cancelled)
     }
+}
+
+fn cache_name(artifact: &Artifact) -> String {
+    hex::encode(digest(&SHA256, artifact.uri.as_bytes()))
 }
 
 /// Extracts an archive with the host's `tar`, `unzip` or `gzip`, as Mesos does.
@@ -425,6 +431,16 @@ mod tests {
         assert_eq!(fs::read_dir(&test_fetcher.fetcher.cache).unwrap().count(), 1);
         evict(&test_fetcher.fetcher.cache, 3);
         assert_eq!(fs::read_dir(&test_fetcher.fetcher.cache).unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn downloads_cached_archive_again_if_it_cannot_be_extracted() {
+        let (fixture, (url, requests)) = (TestFetcher::new(), serve(b"<html>maintenance</html>"));
+        for task in ["a", "b"] {
+            let archive = Artifact { cache: true, ..artifact(format!("{url}/app.tgz")) };
+            fixture.fetch(task, vec![archive]).await.unwrap_err();
+        }
+        assert_eq!(requests.load(Ordering::SeqCst), 2);
     }
 
     #[tokio::test]

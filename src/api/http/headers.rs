@@ -42,6 +42,13 @@ pub const FORMER_LEADER: HeaderName = HeaderName::from_static("x-platformd-forme
 /// Deployment that a write started.
 pub const DEPLOYMENT: HeaderName = HeaderName::from_static("marathon-deployment-id");
 
+/// The earlier deployments that a request with `wait` has to wait for, too, separated by commas.
+pub(crate) const UNFINISHED: HeaderName = HeaderName::from_static("x-platformd-unfinished");
+
+pub(crate) fn is_command_line(headers: &HeaderMap) -> bool {
+    headers.get(header::USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"platformd/"))
+}
+
 pub(crate) fn is_https(request: &HeaderMap) -> bool {
     request.contains_key(HTTPS)
 }

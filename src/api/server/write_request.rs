@@ -17,9 +17,9 @@ use crate::context::Context;
 use crate::credentials::Credential;
 use crate::error::ApiError;
 use crate::extract::{Query, is_boolean, is_json, read_body};
-use crate::http::headers::{DEPLOYMENT, INDEX, JSON, is_https, warn};
-use crate::route::{Resolved, Route};
-use platformd_core::domain::{SpecVersion, Timestamp};
+use crate::http::headers::{DEPLOYMENT, INDEX, JSON, UNFINISHED, is_command_line, is_https, warn};
+use crate::route::{Dialect, Resolved, Route};
+use platformd_core::domain::{DeploymentId, SpecVersion, Timestamp};
 use platformd_core::state::RequestKey;
 use platformd_master::service::{Caller, Edit, StartedDeployment, WriteOptions};
 
@@ -27,6 +27,8 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Longest idempotency key. Masters keep keys in memory for a day.
 const KEY_BYTES_MAX: usize = 255;
+/// Keeps the header small.
+const UNFINISHED_MAX: usize = 100;
 
 pub struct WriteRequest {
     pub query: Query,
@@ -37,6 +39,8 @@ pub struct WriteRequest {
     base_url: String,
     pub caller: Caller,
     app_uri: Option<String>,
+    is_polled: bool,
+    based_on: Option<SpecVersion>,
 }
 
 impl FromRequest<Context> for WriteRequest {
@@ -52,7 +56,13 @@ impl FromRequest<Context> for WriteRequest {
         let query = Query::of(&parts.uri);
         let is_reported = parts.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
         let (caller, app_uri) = (caller_of(&parts)?, is_reported.then(|| parts.uri.path().to_owned()));
-        Ok(Self { query, body, is_json: is_json(&parts.headers), key, base_url, caller, app_uri })
+        // Our own clients read the result. Only a browser sends `Origin`.
+        let is_own = is_command_line(&parts.headers) || parts.headers.contains_key(header::ORIGIN);
+        let is_marathon =
+            parts.extensions.get::<Resolved>().is_some_and(|it| it.route.dialect == Dialect::Marathon);
+        let is_polled = is_marathon && !is_own && !query.flag("wait", false);
+        let (is_json, based_on) = (is_json(&parts.headers), based_on(&parts.headers)?);
+        Ok(Self { query, body, is_json, key, base_url, caller, app_uri, is_polled, based_on })
     }
 }
 
@@ -79,6 +89,8 @@ impl WriteRequest {
             request: self.key.clone(),
             caller: self.caller.clone(),
             app_uri: self.app_uri.clone(),
+            is_polled: self.is_polled,
+            based_on: self.based_on,
         }
     }
 
@@ -150,6 +162,15 @@ pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, 
     Ok(Some(RequestKey { key, digest }))
 }
 
+fn based_on(headers: &HeaderMap) -> Result<Option<SpecVersion>, ApiError> {
+    let parse = |value: &HeaderValue| {
+        let version = value.to_str().ok().and_then(|text| Timestamp::parse(text.trim_matches('"')));
+        let problem = "If-Match must be the 'version' of the app, such as 2026-01-31T12:00:00.000Z. Nothing was changed.";
+        version.map(SpecVersion).ok_or_else(|| ApiError::new(StatusCode::BAD_REQUEST, problem))
+    };
+    headers.get(header::IF_MATCH).map(parse).transpose()
+}
+
 fn host_of(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::HOST)?.to_str().ok()
 }
@@ -181,6 +202,11 @@ pub fn deployment_response(status: StatusCode, body: &Value, started: &StartedDe
     let mut response = change_response(status, body, started.index);
     if let Ok(id) = HeaderValue::try_from(started.deployment.as_str()) {
         response.headers_mut().insert(DEPLOYMENT, id);
+    }
+    let unfinished =
+        Vec::from_iter(started.unfinished.iter().take(UNFINISHED_MAX).map(DeploymentId::as_str)).join(",");
+    if let Some(ids) = HeaderValue::try_from(unfinished).ok().filter(|ids| !ids.is_empty()) {
+        response.headers_mut().insert(UNFINISHED, ids);
     }
     let warnings: BTreeSet<&String> = started.warnings.iter().map(|(_, warning)| warning).collect();
     warn(&mut response, &warnings.into_iter().cloned().collect::<Vec<_>>());

@@ -106,7 +106,7 @@ fn validate(mut request: ProgressRequest) -> Result<ProgressRequest, ApiError> {
     Ok(request)
 }
 
-fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Progress {
+pub(crate) fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Progress {
     let now = context.now().max(state.now);
     let is_detailed = changes.len() <= DETAILED_MAX;
     let pulls = if is_detailed { context.availability.pulls() } else { Vec::new() };

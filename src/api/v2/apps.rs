@@ -14,7 +14,7 @@ use crate::caches::encoded_apps::EncodedApp;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
-use crate::http::headers::{JSON, warn};
+use crate::http::headers::{JSON, is_command_line, warn};
 use crate::route::Resource;
 use crate::server::write_request::unknown_value;
 use crate::wire::app::app_json;
@@ -30,8 +30,10 @@ use platformd_core::state::ClusterState;
 const INLINE_INSTANCES_MAX: usize = 100;
 
 /// Reads the `embed` parameters. Returns warnings for unknown values, which Marathon ignores.
-fn embed_options(query: &Query) -> (EmbedOptions, Vec<String>) {
-    let mut embed_options = EmbedOptions { counts: true, deployments: true, ..EmbedOptions::default() };
+fn embed_options(query: &Query, headers: &HeaderMap) -> (EmbedOptions, Vec<String>) {
+    let only_running = is_command_line(headers);
+    let mut embed_options =
+        EmbedOptions { counts: true, deployments: true, only_running, ..EmbedOptions::default() };
     let mut warnings = Vec::new();
     for embed in query.all("embed") {
         let prefixes = ["group.apps.", "apps.", "app."];
@@ -73,7 +75,7 @@ pub(crate) async fn list(
     let labels = query.get("label").map(Selector::parse).transpose();
     let labels =
         labels.map_err(|error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()))?;
-    respond_from_list(&context, query.is_stale(), embed_options(&query), move |list| {
+    respond_from_list(&context, query.is_stale(), embed_options(&query, &headers), move |list| {
         let (id, cmd) = (query.get("id"), query.get("cmd"));
         if id.is_none() && cmd.is_none() && labels.is_none() {
             return Ok(list.response(&headers));
@@ -96,7 +98,7 @@ pub(super) async fn show(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let (embedded, warnings) = embed_options(&query);
+    let (embedded, warnings) = embed_options(&query, &headers);
     let embeds = EmbedOptions { tasks: true, last_task_failure: true, ..embedded };
     let app = find_app(&view, &id)?;
     let encoded = match context.encoded_apps.get(view.index, &app.app, embeds) {
@@ -140,7 +142,7 @@ pub(super) async fn list_group(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    respond_from_list(&context, query.is_stale(), embed_options(&query), move |list| {
+    respond_from_list(&context, query.is_stale(), embed_options(&query, &headers), move |list| {
         if !list.view.has_group(&group) {
             return Err(ApiError::missing_group(&group));
         }

@@ -19,7 +19,8 @@ use platformd_master::service::Cancel;
 /// `GET /v2/deployments`
 pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let deployments: Vec<Value> = view.deployments.values().map(|row| deployment_json(&view, row)).collect();
+    let all = view.deployments.values().chain(view.failed_deployments.values());
+    let deployments: Vec<Value> = all.map(|row| deployment_json(&view, row)).collect();
     Ok(Json(deployments).into_response())
 }
 

@@ -84,6 +84,7 @@ mod tests {
             changes: Vec::new(),
             started_at: Timestamp::from_millis(0),
             is_rollback: false,
+            is_polled: false,
         }
     }
 

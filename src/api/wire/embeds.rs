@@ -13,6 +13,8 @@ use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 pub(crate) struct EmbedOptions {
     pub(crate) counts: bool,
     pub(crate) deployments: bool,
+    /// Whether `deployments` omits those that have failed.
+    pub(crate) only_running: bool,
     pub(crate) tasks: bool,
     pub(crate) last_task_failure: bool,
     pub(crate) readiness: bool,
@@ -78,7 +80,11 @@ pub(crate) fn app_info_json(
         let shown = visible_tasks(state, id);
         shown.map(|(row, task)| visible_task_json(state, row, task, TaskContext::default())).collect()
     };
-    let deployments = || state.app_deployments(id).map(|row| row.id.clone()).collect();
+    let deployments = || {
+        let failed =
+            state.failed_deployments.values().filter(|row| !embed_options.only_running && row.touches(id));
+        state.app_deployments(id).chain(failed.map(|row| &**row)).map(|row| row.id.clone()).collect()
+    };
     let failure = || state.apps.get(id).and_then(|row| row.last_failure.clone());
     let embeds = Embeds {
         counts: embed_options.counts.then(|| Counts::of(instances.iter().copied())),

@@ -418,6 +418,7 @@ async fn open(
     body: Bytes,
 ) -> anyhow::Result<(StatusCode, ResponseStream)> {
     let request = request.header(header::CONTENT_TYPE, "application/json");
+    let request = request.header(header::USER_AGENT, concat!("platformd/", env!("CARGO_PKG_VERSION")));
     Ok(ResponseStream::with_status(connection.send(request, path, Full::new(body)).await?))
 }
 

@@ -40,21 +40,28 @@ pub struct RoutingTable {
     private_ports: usize,
 }
 
-/// An app that uses a service port. Two apps can have the same port if their definitions name it. Then the one that was
-/// created first gets the traffic; apps in a group of marathon-lb come last.
+/// An app that uses a service port. Two apps can have the same port if their definitions name it. Then the one that had it
+/// first gets the traffic; apps in a group of marathon-lb come last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Claim {
     /// The app's current version no longer has the port, but instances of an earlier one still serve it.
     is_former: bool,
     /// The app is to have no instances.
     is_stopped: bool,
+    /// See [`AppRow::late_ports`]. Without one, as in a state from before level 8, the older app comes first.
+    late_since: Option<SpecVersion>,
     created: Option<SpecVersion>,
     routes: ServiceRoutes,
 }
 
 impl Claim {
-    fn precedence(&self) -> (bool, bool, Option<SpecVersion>, &AppId) {
-        (self.routes.exposure.group.is_some(), self.is_former, self.created, &self.routes.app)
+    fn precedence(&self) -> (bool, bool, [Option<SpecVersion>; 2], &AppId) {
+        (
+            self.routes.exposure.group.is_some(),
+            self.is_former,
+            [self.late_since, self.created],
+            &self.routes.app,
+        )
     }
 }
 
@@ -249,7 +256,8 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
         let exposure = front_door::with_labels(exposure, spec, port);
         let (service_port, mode) = (port.service_port, port.mode);
         let routes = ServiceRoutes { service_port, app: app.clone(), mode, endpoints: Vec::new(), exposure };
-        Claim { is_former, is_stopped: spec.instances == 0, created, routes }
+        let late_since = state.apps.get(app).and_then(|row| row.late_ports.get(&service_port).copied());
+        Claim { is_former, is_stopped: spec.instances == 0, late_since, created, routes }
     };
     let mut claims: BTreeMap<u16, Claim> = BTreeMap::new();
     if let Some(AppVersion { spec, .. }) = state.current(app) {

@@ -30,6 +30,9 @@ pub enum RequestError {
     /// The app is not at the version that [`crate::planner::Edit::Update`] is based on.
     #[error("app '{0}' was changed by another request")]
     VersionConflict(AppId),
+    /// Complete sentences that say which version the app has instead of the one that the client has read.
+    #[error("{0}")]
+    Outdated(String),
     /// Not all masters have this level yet.
     #[error("the request needs level {0}")]
     NeedsLevel(Level),

@@ -10,7 +10,7 @@ use super::project_edits::{self, ProjectEdit};
 use super::{RequestError, authorization, blocked, passwords, projects, releases, stored_images, taken_over};
 use crate::domain::validate::SPEC_BYTES_MAX;
 use crate::domain::{
-    Accepted, Access, AppId, AppVersion, DeploymentId, Hazard, HazardKind, SpecVersion, Timestamp,
+    Accepted, Access, AppId, AppVersion, DeploymentId, Hazard, HazardKind, Level, SpecVersion, Timestamp,
 };
 use crate::planner::{Definitions, Edit, next_version, replaces_instances};
 use crate::state::{
@@ -70,6 +70,8 @@ pub struct Request {
     pub accepted: Accepted,
     /// Idempotency key: a repeated request returns the first result.
     pub key: Option<RequestKey>,
+    /// The version of its only app that the client has read.
+    pub based_on: Option<SpecVersion>,
     pub origin: Origin,
     pub access: Access,
 }
@@ -78,7 +80,7 @@ impl From<Change> for Request {
     /// The request of an unknown admin, which forces and accepts nothing.
     fn from(change: Change) -> Self {
         let (instances_to_kill, accepted, origin, access) = Default::default();
-        Self { change, instances_to_kill, force: false, accepted, key: None, origin, access }
+        Self { change, instances_to_kill, force: false, accepted, key: None, based_on: None, origin, access }
     }
 }
 
@@ -107,6 +109,8 @@ pub struct StartedDeployment {
     pub app: Option<AppVersion>,
     /// About the definitions in the request, each with its app.
     pub warnings: Vec<(AppId, String)>,
+    /// Earlier deployments that are still bringing about what the request asks for.
+    pub unfinished: Vec<DeploymentId>,
 }
 
 /// Plans one request and applies its commands to `state`, so that the next one is planned on the result. The first command is
@@ -123,6 +127,7 @@ pub fn plan_request(
     let Request { change, instances_to_kill, access, .. } = request;
     let version = next_version(state, context.now);
     let edits = change.edits(access, state)?;
+    request.based_on.iter().try_for_each(|read| check_base(access, state, change, *read))?;
     let secrets = change.secrets(state);
     let with_secrets = state.with_secrets(&secrets);
     let planned = plan(access, &with_secrets, &edits, instances_to_kill, version, context.service_ports)?;
@@ -157,7 +162,10 @@ pub fn plan_request(
         request: request.key.clone(),
         is_rollback: edits.make_rollback(),
         failed: None,
-        origin: Some(Arc::new(request.origin.clone())),
+        origin: Some(Arc::new(Origin {
+            is_polled: request.origin.is_polled && state.level() >= Level::V0_5,
+            ..request.origin.clone()
+        })),
         secrets,
     };
     check_size(&start)?;
@@ -172,6 +180,10 @@ pub fn plan_request(
     if let Change::Definitions(definitions) = change {
         commands.extend(projects::record_directories(definitions, deployment));
     }
+    let named: BTreeSet<&AppId> = edits.apps.iter().map(|(app, _)| app).collect();
+    let is_named = |row: &&Arc<DeploymentRow>| row.actions().any(|action| named.contains(&action.app));
+    let outdated = state.failed_deployments.values().filter(is_named);
+    commands.extend(outdated.map(|row| Command::CancelDeployment { deployment: row.id.clone() }));
     let mut after = state.clone();
     let mut commands = try_apply(&mut after, context.now, commands)?;
     let waivers = blocked::check(access, state, &after, deployment, may_be_blocked)?;
@@ -189,10 +201,34 @@ pub fn plan_request(
     if edits.apps.iter().all(|(_, edit)| edit.restored_version().is_none()) {
         warnings.extend(cancelled.iter().flat_map(|row| taken_over::left_behind(state, row)));
     }
-    Ok((
-        commands,
-        StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
-    ))
+    let is_own = |row: &Arc<DeploymentRow>| authorization::deployment(access, state, row).is_ok();
+    let latest = named.iter().filter_map(|app| state.apps.get(*app)?.deployment.as_ref());
+    let unfinished: BTreeSet<&DeploymentId> =
+        latest.filter(|id| *id != deployment && state.deployments.get(*id).is_some_and(is_own)).collect();
+    let (deployment, unfinished) = (deployment.clone(), unfinished.into_iter().cloned().collect());
+    Ok((commands, StartedDeployment { deployment, version, created, index: 0, app, warnings, unfinished }))
+}
+
+fn check_base(
+    access: &Access,
+    state: &ClusterState,
+    change: &Change,
+    read: SpecVersion,
+) -> Result<(), RequestError> {
+    let invalid =
+        || RequestError::Invalid("If-Match works only for a change of one app or pod; remove it.".to_owned());
+    let Change::Apps(apps) = change else { return Err(invalid()) };
+    let [(app, _)] = apps.as_slice() else { return Err(invalid()) };
+    authorization::app(access, state, app)?;
+    // The response to a request that changes nothing has a later version than the app.
+    let now = match state.apps.get(app) {
+        Some(row) if (row.version..=state.last_version).contains(&read) => return Ok(()),
+        Some(row) => format!("has the version {}", row.version),
+        None => "does not exist".to_owned(),
+    };
+    Err(RequestError::Outdated(format!(
+        "Nothing was changed: {app} {now}, and If-Match names {read}. Read it again."
+    )))
 }
 
 /// Each top-level group has its own limit, so that one team cannot block another. Deleting an app is always possible.

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use super::RequestError;
 use crate::domain::machine_ports::SharedPort;
-use crate::domain::{AppId, PortOrigin, PortRanges, RunSpec, SERVICE_PORTS};
+use crate::domain::{AppId, Port, PortOrigin, PortRanges, RunSpec, SERVICE_PORTS};
 use crate::responses::agents::summarize_hostnames;
 use crate::state::ClusterState;
 
@@ -37,16 +37,43 @@ impl FreePorts {
     }
 }
 
-/// Replaces ports that are 0 with the app's current ports that `spec` does not request.
+/// Replaces ports that are 0 with the app's current ports that `spec` does not request. A number follows the name of its
+/// port, or else its container port. The others are taken in order.
 pub(super) fn keep(state: &ClusterState, app: &AppId, spec: &mut RunSpec, range: (u16, u16)) {
-    let requested = spec.service_ports();
+    let mut numbers = spec.service_ports();
+    let Some(current) = state.current(app).filter(|_| numbers.contains(&0)) else { return };
     // Ports that were assigned before the range was set stay with their apps.
     let is_assigned =
-        |port: &u16| [range, SERVICE_PORTS].iter().any(|(from, to)| (from..=to).contains(&port));
-    let current = state.current(app).map(|current| current.spec.service_ports()).unwrap_or_default();
-    let reusable = current.into_iter().filter(|port| is_assigned(port) && !requested.contains(port));
-    let unset = spec.service_ports_mut().into_iter().filter(|port| **port == 0);
-    unset.zip(reusable).for_each(|(unset, port)| *unset = port);
+        |port: u16| [range, SERVICE_PORTS].iter().any(|(from, to)| (*from..=*to).contains(&port));
+    let mut reusable: Vec<Port<'_>> = current.spec.ports().collect();
+    reusable.retain(|port| is_assigned(port.service_port) && !numbers.contains(&port.service_port));
+    let rules: [fn(&Port<'_>, &Port<'_>) -> bool; 3] = [
+        |old, new| old.name.is_some() && old.name == new.name,
+        |old, new| {
+            old.container_port.is_some_and(|port| port != 0) && old.container_port == new.container_port
+        },
+        |_, _| true,
+    ];
+    for is_same in rules {
+        for (number, new) in numbers.iter_mut().zip(spec.ports()).filter(|(number, _)| **number == 0) {
+            if let Some(at) = reusable.iter().position(|old| is_same(old, &new)) {
+                *number = reusable.remove(at).service_port;
+            }
+        }
+    }
+    spec.service_ports_mut().into_iter().zip(numbers).for_each(|(port, number)| *port = number);
+}
+
+/// Sets those assigned ports of an earlier version to 0 that `is_taken`, and returns a warning for each.
+pub(super) fn give_up(spec: &mut RunSpec, is_taken: impl Fn(u16) -> bool) -> Vec<String> {
+    let mut lost = spec.service_ports();
+    lost.retain(|port| {
+        *port != 0 && spec.port_origin(*port) == Some(PortOrigin::Assigned) && is_taken(*port)
+    });
+    spec.service_ports_mut().into_iter().filter(|port| lost.contains(port)).for_each(|port| *port = 0);
+    let describe =
+        |port| format!("another app has the earlier service port {port} by now, so this one gets a free one");
+    lost.into_iter().map(describe).collect()
 }
 
 /// Replaces ports that are 0 with the lowest free ones above `last_taken`, and returns these.

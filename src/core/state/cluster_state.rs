@@ -134,6 +134,9 @@ pub struct ClusterState {
     /// The latest deployments that have ended, by the log index of their end.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub ended_deployments: Table<(u64, DeploymentId), EndedDeployment>,
+    /// Polled deployments that have failed, as Marathon would still run them. They lock nothing (`CancelDeployment`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub failed_deployments: Table<DeploymentId, DeploymentRow>,
     /// Failed tasks of running and ended deployments (`RecordStatuses`, `RecordEvidence`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub failures: Table<DeploymentId, DeploymentFailures>,
@@ -407,7 +410,8 @@ impl ClusterState {
             instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app)).collect();
         apps.dedup(); // Instances are sorted by app.
         changed.extend(apps.into_iter().cloned());
-        for change in self.deployments.changes_since(&old.deployments) {
+        let failed = self.failed_deployments.changes_since(&old.failed_deployments);
+        for change in self.deployments.changes_since(&old.deployments).into_iter().chain(failed) {
             let rows = change.before.into_iter().chain(change.after);
             changed.extend(rows.flat_map(|row| row.plan.affected_apps()));
         }

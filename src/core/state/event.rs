@@ -137,6 +137,9 @@ pub struct Origin {
     /// Path of a request that created or updated a single app, or created, updated or deleted a pod. Marathon reports only these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_uri: Option<String>,
+    /// See [`DeploymentRow::is_polled`](super::DeploymentRow::is_polled).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_polled: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -176,6 +176,9 @@ pub struct AppRow {
     /// Versions whose deployment failed or was cancelled (`RecordUnsuccessful`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsuccessful: Vec<SpecVersion>,
+    /// The service ports that another app had when this one got them, with that version. From level 8 on (`StartDeployment`).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub late_ports: BTreeMap<u16, SpecVersion>,
     /// From `SetAutoscaling`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<AutoscalePolicy>,
@@ -436,6 +439,9 @@ pub struct DeploymentRow {
     /// Whether it restores an earlier version. Such a deployment is not rolled back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
+    /// Whether its client may take its end for a success, as those of Marathon do. From level 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_polled: bool,
 }
 
 /// One of the latest deployments that have ended.

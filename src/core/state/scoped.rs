@@ -167,6 +167,9 @@ fn follow_deployments(scope: &Scope, view: &mut ClusterState, old: &ClusterState
     follow(&mut view.deployments, &old.deployments, &new.deployments, |_, row| {
         deployment_within(scope, row).map(Arc::new)
     });
+    follow(&mut view.failed_deployments, &old.failed_deployments, &new.failed_deployments, |_, row| {
+        deployment_within(scope, row).map(Arc::new)
+    });
     follow(&mut view.ended_deployments, &old.ended_deployments, &new.ended_deployments, |_, ended| {
         let deployment = deployment_within(scope, &ended.deployment)?;
         let outcome = match &ended.outcome {
@@ -227,9 +230,8 @@ fn deployment_within(scope: &Scope, row: &DeploymentRow) -> Option<DeploymentRow
     // A request that has changed no app is a deployment, too, for which its client waits.
     let has_no_apps = row.changes.is_empty() && row.plan.steps.is_empty();
     let is_visible = has_no_apps || !changes.is_empty() || !plan.affected_apps().is_empty();
-    let DeploymentRow { version, steps_done, started_at, is_rollback, .. } = *row;
     let id = row.id.clone();
-    is_visible.then_some(DeploymentRow { id, version, plan, steps_done, changes, started_at, is_rollback })
+    is_visible.then_some(DeploymentRow { id, plan, changes, ..*row })
 }
 
 impl Event {

@@ -87,7 +87,7 @@ impl Caller {
 
     /// The stored form for deployments. See [`Origin::app_uri`].
     pub(super) fn origin(&self, app_uri: Option<String>) -> Origin {
-        Origin { user: self.user.clone(), client_ip: self.client_ip.clone(), app_uri }
+        Origin { user: self.user.clone(), client_ip: self.client_ip.clone(), app_uri, is_polled: false }
     }
 
     /// Adds the user to commands that are recorded together. The request then counts as a change, whatever was noted.

@@ -191,6 +191,7 @@ fn earlier_deployment(row: &RequestRow) -> Result<StartedDeployment, ServiceErro
             index: row.index,
             app: None,
             warnings: Vec::new(),
+            unfinished: Vec::new(),
         }),
         RequestResult::Run(_) => Err(ServiceError::IdempotencyKeyReused),
     }

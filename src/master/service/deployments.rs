@@ -3,7 +3,7 @@
 use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOptions};
 use platformd_core::domain::{AppId, DeploymentId, Timestamp};
 use platformd_core::planner;
-use platformd_core::requests::{authorization, undo_deployment, undo_except_writers};
+use platformd_core::requests::{Change, authorization, undo_deployment, undo_except_writers};
 use platformd_core::state::{Command, Refusal};
 
 /// What happens to the apps of a deployment that is cancelled.
@@ -31,17 +31,20 @@ impl ClusterService {
     ) -> Result<Option<StartedDeployment>, ServiceError> {
         let state = self.store.snapshot();
         let missing = || ServiceError::NotFound(format!("DeploymentPlan {id} does not exist"));
-        let row = state.deployments.get(id).ok_or_else(missing)?;
+        let failed = state.failed_deployments.get(id);
+        let row = state.deployments.get(id).or(failed).ok_or_else(missing)?;
         authorization::deployment(&caller.access, &state, row)?;
         let change = match cancel {
             Cancel::Force => return self.end_deployment(caller, id).await.map(|()| None),
+            // It was rolled back already. Marathon's clients expect the id of another deployment.
+            _ if failed.is_some() => Change::Apps(Vec::new()),
             Cancel::Undo => undo_deployment(&state, row),
             Cancel::KeepWriters { include } => undo_except_writers(&state, row, &include)?,
         };
         let options = WriteOptions { force: true, caller: caller.clone(), ..WriteOptions::default() };
         let started = self.changes.record(options.into_request(change)).await?;
         // Starting the rollback cancels the deployment, unless the rollback has no steps. Then end it here.
-        if self.store.snapshot().deployments.contains(id) {
+        if failed.is_some() || self.store.snapshot().deployments.contains(id) {
             self.end_deployment(caller, id).await?;
         }
         Ok(Some(started))

@@ -42,6 +42,9 @@ pub enum ServiceError {
     Join(platformd_core::state::joins::JoinRefusal),
     #[error("{0} deployments are running in the group {1}")]
     TooManyDeployments(usize, String),
+    /// See [`RequestError::Outdated`].
+    #[error("{0}")]
+    Outdated(String),
     /// Not all masters have this level yet. Nothing was recorded.
     #[error("the request needs level {0}")]
     NeedsLevel(Level),
@@ -72,6 +75,7 @@ impl From<RequestError> for ServiceError {
             RequestError::Invalid(text) => Self::Invalid(text),
             RequestError::Hazards(hazards) => Self::Hazards(hazards),
             RequestError::VersionConflict(app) => Self::VersionConflict(app),
+            RequestError::Outdated(text) => Self::Outdated(text),
             RequestError::NeedsLevel(level) => Self::NeedsLevel(level),
             RequestError::TooManyDeployments(count, group) => Self::TooManyDeployments(count, group),
             RequestError::PortsExhausted { from, to } => Self::PortsExhausted { from, to },

@@ -45,10 +45,10 @@ use parking_lot::Mutex;
 use crate::keyring::Keyring;
 use platformd_base::env::Clock;
 use platformd_base::store::{SessionRenewals, StateStore};
-use platformd_core::domain::{AgentId, AppId, Strategy, Timestamp};
+use platformd_core::domain::{AgentId, AppId, SpecVersion, Strategy, Timestamp};
 use platformd_core::requests::hazards::{check_accepted, hazards_of};
 use platformd_core::requests::{Change, InstancesToKill, Request, authorization};
-use platformd_core::state::{Applied, Command, InstanceRow, RequestKey};
+use platformd_core::state::{Applied, Command, InstanceRow, Origin, RequestKey};
 use platformd_core::what_if::ResilienceReport;
 
 pub use app_health::{AppHealth, app_health};
@@ -101,6 +101,10 @@ pub struct WriteOptions {
     pub caller: Caller,
     /// The path of the request, if Marathon's events report it.
     pub app_uri: Option<String>,
+    /// See [`Origin::is_polled`].
+    pub is_polled: bool,
+    /// See [`Request::based_on`].
+    pub based_on: Option<SpecVersion>,
 }
 
 impl WriteOptions {
@@ -110,7 +114,8 @@ impl WriteOptions {
             instances_to_kill: InstancesToKill::new(),
             force: self.force,
             key: self.request,
-            origin: self.caller.origin(self.app_uri),
+            based_on: self.based_on,
+            origin: Origin { is_polled: self.is_polled, ..self.caller.origin(self.app_uri) },
             access: self.caller.access,
             accepted: self.caller.accepted,
         }

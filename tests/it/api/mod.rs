@@ -30,6 +30,7 @@ mod hosts;
 mod import;
 mod instances;
 mod jobs;
+mod kept_ports;
 mod kv;
 mod leader;
 mod limits;

@@ -10,6 +10,7 @@ mod mounts;
 mod new_directories;
 mod open_ports;
 mod outcomes;
+mod polled;
 mod replaced;
 mod resources;
 mod restored;

@@ -48,3 +48,14 @@ fn keeps_health_results_after_restart() {
     assert_eq!(health.first_success, saved.status.health[0].first_success);
     assert_eq!((health.consecutive_failures, health.alive), (2, false));
 }
+
+#[test]
+fn runs_every_command_check() {
+    let mut launch = a_launch_with_health_check("a", HealthProtocol::Command, 1);
+    let mut second = launch.health_checks[0].clone();
+    second.index = 1;
+    launch.health_checks.push(second);
+    let saved = TestAgent::with_running_task(launch).saved.last().unwrap().clone();
+    let mut restarted = TestAgent::restarted(vec![saved], "boot");
+    restarted.check(Input::AgentStarted, &["resume 2 health checks a", "wait a", "list"]);
+}

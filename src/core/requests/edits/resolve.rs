@@ -114,6 +114,10 @@ impl Resolver<'_> {
             keys_index: 0,
         });
         warnings.extend(service_ports::port_warnings(state, &spec));
+        let taken = spec.ports().filter(|port| spec.marathon_lb_group(port.index).is_none());
+        warnings.extend(taken.filter(|port| self.holder(app, port.service_port).is_some()).map(|port| {
+            format!("service port {} stays with the app that has it, so this one gets no requests there; choose another", port.service_port)
+        }));
         let assigned_ports = service_ports::assign(state, &mut spec, &self.free_ports, last_port)?;
         service_ports::record_origins(&earlier_specs(state, app, source), &assigned_ports, &mut spec);
         let change = change_app(state, app, spec.clone(), version, source);
@@ -129,6 +133,13 @@ impl Resolver<'_> {
         Ok(ResolvedApp { target, change, is_released, assigned_ports, requested, warnings })
     }
 
+    /// The app outside of the request that has a service port which `app` does not have yet.
+    fn holder(&self, app: &AppId, port: u16) -> Option<&AppId> {
+        let all = self.state.apps_with_service_port(port);
+        let is_edited = |other: &&AppId| self.edits.apps.iter().any(|(edited, _)| edited == *other);
+        all.iter().find(|other| !all.contains(app) && !is_edited(other))
+    }
+
     /// Adds what masters set to a definition, so that it can be compared with the current one. Returns it with its warnings.
     fn complete(
         &self,
@@ -139,6 +150,9 @@ impl Resolver<'_> {
     ) -> Result<(RunSpec, Vec<String>), RequestError> {
         let Self { state, edits, .. } = *self;
         let mut warnings = Vec::new();
+        if matches!(source, SpecSource::Restored(_) | SpecSource::PutBack(_)) {
+            warnings.extend(service_ports::give_up(&mut spec, |port| self.holder(app, port).is_some()));
+        }
         // Before anything compares the definition with the current one.
         service_ports::keep(state, app, &mut spec, self.service_ports);
         if requested_spec(edit).is_some() {

@@ -1,5 +1,7 @@
 //! Collects the warnings about a request that is accepted.
 
+use std::collections::BTreeSet;
+
 use super::Warnings;
 use crate::domain::{AppId, AppVersion, RunSpec, VolumeStatus};
 use crate::planner::replaces_instances;
@@ -13,7 +15,38 @@ pub(super) fn about_changes(state: &ClusterState, edits: &Edits, changes: &[AppC
     let mut warnings = rollbacks::older_migrations(state, changes);
     warnings.extend(rollbacks::older_writers(state, edits, changes));
     warnings.extend(waiting_upgrades(state, changes));
+    warnings.extend(unknown_names(state, changes));
     warnings
+}
+
+/// Only for names that a definition adds, so that scaling an app repeats no warning.
+fn unknown_names(state: &ClusterState, changes: &[AppChange]) -> Warnings {
+    let versions = || changes.iter().filter_map(|change| change.content.as_deref());
+    let new: BTreeSet<&str> = versions().map(|it| it.app.as_str()).collect();
+    let exists = |id: &str| {
+        let prefix = format!("{}/", id.trim_end_matches('/'));
+        new.contains(id)
+            || new.range(prefix.as_str()..).next().is_some_and(|it| it.starts_with(&prefix))
+            || AppId::parse(id).is_ok_and(|app| state.apps.contains(&app))
+            || state.has_group(id)
+    };
+    let mut warnings = Warnings::new();
+    for AppVersion { app, spec, .. } in versions() {
+        let known: BTreeSet<_> = state.current(app).into_iter().flat_map(|it| named_apps(&it.spec)).collect();
+        for (what, id) in named_apps(spec).filter(|it| !known.contains(it) && !exists(it.1)) {
+            warnings.push((
+                app.clone(),
+                format!("the {what} {id} of {app} has no effect until it exists; check its name"),
+            ));
+        }
+    }
+    warnings
+}
+
+fn named_apps(spec: &RunSpec) -> impl Iterator<Item = (&'static str, &str)> {
+    let affinities =
+        spec.placement.iter().flat_map(|it| &it.affinity).map(|it| ("affinity to", it.app.as_str()));
+    spec.dependencies.iter().map(|id| ("dependency", id.as_str())).chain(affinities)
 }
 
 fn waiting_upgrades(state: &ClusterState, changes: &[AppChange]) -> Warnings {

@@ -19,6 +19,7 @@ use crate::state::{
 
 /// Number of ended deployments that are kept.
 const ENDED_DEPLOYMENTS_MAX: usize = 100;
+const FAILED_DEPLOYMENTS_MAX: usize = 1_000;
 
 /// Versions kept per app, besides those in use. Source: Marathon's `zk_max_versions`.
 const VERSIONS_KEPT: usize = 50;
@@ -74,6 +75,7 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         changes,
         started_at: state.now,
         is_rollback: start.is_rollback,
+        is_polled: start.origin.as_ref().is_some_and(|origin| origin.is_polled),
     };
     record_deployment(&row, DeploymentChange::Started, record);
     let has_steps = !row.plan.steps.is_empty();
@@ -171,6 +173,9 @@ fn end(
     };
     record_deployment(&row, change, record);
     releases::record_outcome(state, &row, &outcome);
+    if row.is_polled && matches!(outcome, DeploymentOutcome::Failed { .. }) {
+        keep_failed(state, &row);
+    }
     let replaced_by = replaced_by.map(|next| next.id.clone());
     let ended = EndedDeployment { deployment: (*row).clone(), at: state.now, outcome, replaced_by };
     state.ended_deployments.insert((state.index, id.clone()), ended);
@@ -179,6 +184,15 @@ fn end(
         oldest.into_iter().for_each(|key| {
             state.ended_deployments.remove(&key);
         });
+    }
+}
+
+fn keep_failed(state: &mut ClusterState, row: &DeploymentRow) {
+    state.failed_deployments.insert(row.id.clone(), row.clone());
+    if state.failed_deployments.len() > FAILED_DEPLOYMENTS_MAX
+        && let Some(oldest) = state.failed_deployments.values().min_by_key(|row| row.version).map(Arc::clone)
+    {
+        state.failed_deployments.remove(&oldest.id);
     }
 }
 
@@ -267,6 +281,9 @@ fn record_change(
     let ports = |app_version: &AppVersion| app_version.spec.service_ports();
     let old_ports = state.current(&app).map(ports).unwrap_or_default();
     let new_ports = change.content.as_deref().map(ports).unwrap_or_default();
+    let is_taken = |port: &u16| !old_ports.contains(port) && !state.apps_with_service_port(*port).is_empty();
+    let late_ports: Vec<u16> =
+        new_ports.iter().copied().filter(|port| state.level() >= Level::V0_5 && is_taken(port)).collect();
     state.service_ports.replace(&app, &old_ports, &new_ports);
     let hosts = |app_version: &AppVersion| app_version.spec.port_hosts();
     let old_hosts = state.current(&app).map(hosts).unwrap_or_default();
@@ -291,6 +308,7 @@ fn record_change(
             rollout: None,
             last_good: None,
             unsuccessful: Vec::new(),
+            late_ports: BTreeMap::new(),
             autoscaling: None,
             has_failed_run: false,
             last_run: None,
@@ -301,6 +319,8 @@ fn record_change(
             host_agent: None,
         });
         row.version = version;
+        row.late_ports.retain(|port, _| new_ports.contains(port));
+        row.late_ports.extend(late_ports.iter().map(|port| (*port, version)));
         row.deployment = Some(start.id.clone());
         if config_changed {
             row.old_delay = row.delay.take(); // Backoff belongs to the configuration.
@@ -427,7 +447,7 @@ fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
 }
 
 pub(super) fn cancel(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
-    if !state.deployments.contains(id) {
+    if state.failed_deployments.remove(id).is_none() && !state.deployments.contains(id) {
         return record.refuse(Refusal::UnknownDeployment(id.clone()));
     }
     end(state, id, DeploymentOutcome::Cancelled, None, record);
