@@ -1,7 +1,6 @@
-//! Decides what the agent does: a state machine without I/O.
+//! Decides what the agent does: a state machine without I/O, whose [`on_input`] turns one event into effects.
 //!
-//! [`on_input`] takes one event and returns the effects to carry out. This file handles the connection to the
-//! leader, assignments and conditions; `task` and `task_start` handle the lifecycle of a single task.
+//! This file handles the leader's connection, assignments and conditions; `task` and `task_start` a single task.
 
 #[cfg(test)]
 mod core_properties;
@@ -14,6 +13,7 @@ pub(super) mod effect_batch;
 pub(super) mod executors;
 pub(super) mod exit_text;
 pub(super) mod fence_guard;
+mod gpus;
 pub(super) mod health_evaluation;
 mod orphans;
 mod ports;
@@ -430,7 +430,7 @@ impl AgentCore {
         assignments.sort_by_key(|it| matches!(it, Assignment::Run(launch) if is_later(launch)));
         for assignment in assignments {
             match assignment {
-                Assignment::Run(launch) => self.run_task(*launch, batch),
+                Assignment::Run(launch) => self.run_task(self.with_gpus(*launch), batch),
                 Assignment::Stop { task, reason, grace } => self.stop_task(&task, &reason, grace, batch),
             }
         }

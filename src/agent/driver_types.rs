@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::secret_mask::TaskSecrets;
 use platformd_core::domain::{AgentId, Exit, PodContainer, TaskId, TaskLaunch, Timestamp};
 
+/// The container that holds the network of a pod, and its image. No container of a definition can have this name.
+pub(crate) const NETWORK_CONTAINER: &str = "_network";
+pub(crate) const NETWORK_IMAGE: &str = "platformd.invalid/pod-network:1";
+
 /// Identifies a started task. Saved with the task's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskHandle {
@@ -40,6 +44,19 @@ pub struct PodHandle {
     pub containers: Vec<TaskHandle>,
     /// Time between TERM and KILL for the containers that still run when another container has failed.
     pub kill_grace: Duration,
+    /// See [`TaskLaunch::shared_network`]. An earlier release has left the network to the first container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Box<TaskHandle>>,
+    /// The position of the first container that is no init step.
+    #[serde(default)]
+    pub main: usize,
+}
+
+impl PodHandle {
+    pub(crate) fn new(containers: Vec<TaskHandle>, network: Option<TaskHandle>, pod: &TaskLaunch) -> Self {
+        let main = pod.containers.iter().position(|container| !container.is_init).unwrap_or(0);
+        Self { containers, kill_grace: pod.kill_grace, network: network.map(Box::new), main }
+    }
 }
 
 impl TaskHandle {
@@ -59,7 +76,9 @@ impl TaskHandle {
 
     #[must_use]
     pub(crate) fn with_secrets(mut self, secrets: Option<&TaskSecrets>) -> Self {
-        for container in self.pod.iter_mut().flat_map(|pod| &mut pod.containers) {
+        for container in
+            self.pod.iter_mut().flat_map(|pod| pod.containers.iter_mut().chain(pod.network.as_deref_mut()))
+        {
             container.secrets = secrets.cloned();
         }
         Self { secrets: secrets.cloned(), ..self }
@@ -68,10 +87,13 @@ impl TaskHandle {
     /// The handle of a task that may have been started. Enough for drivers to find it.
     pub fn of_launch(launch: &TaskLaunch) -> Self {
         let containers: Vec<Self> = launch.containers.iter().map(Self::of_container).collect();
-        let kill_grace = launch.kill_grace;
+        let network = launch.shared_network().map(|_| Self {
+            container: Some(String::new()),
+            ..Self::new(launch.task.of_container(NETWORK_CONTAINER))
+        });
         Self {
             container: launch.container.as_ref().map(|_| String::new()),
-            pod: (!containers.is_empty()).then_some(PodHandle { containers, kill_grace }),
+            pod: (!containers.is_empty()).then(|| PodHandle::new(containers, network, launch)),
             ..Self::new(launch.task.clone())
         }
     }

@@ -23,10 +23,10 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 /// HTTP status that is reported if the task does not respond, as in Marathon.
 const NO_RESPONSE: u16 = 504;
 
-/// Sends requests to the task until one of them succeeds, and reports each result.
+/// Sends requests to the task until one of them succeeds, or for ever if the check repeats, and reports each result.
 pub(crate) async fn probe_until_ready(
     task: TaskId,
-    LaunchReadinessCheck { check, host_name, .. }: LaunchReadinessCheck,
+    LaunchReadinessCheck { check, host_name, repeats, .. }: LaunchReadinessCheck,
     target: CheckTarget,
     permits: Arc<Semaphore>,
     results: mpsc::Sender<Input>,
@@ -40,10 +40,10 @@ pub(crate) async fn probe_until_ready(
         };
         let is_ready = result.is_ready;
         let _ = results.send(Input::ReadinessChecked { task: task.clone(), result }).await;
-        if is_ready {
+        if is_ready && !repeats {
             return;
         }
-        let is_early = started_at.elapsed() < EARLY_TIME;
+        let is_early = !is_ready && started_at.elapsed() < EARLY_TIME;
         sleep(if is_early { EARLY_INTERVAL } else { check.interval.max(INTERVAL_MIN) }).await;
     }
 }

@@ -30,8 +30,12 @@ impl Task {
     }
 
     pub(crate) fn on_readiness_checked(&mut self, result: ReadinessResult, batch: &mut EffectBatch) {
+        let repeats = self.record.launch.readiness_check.as_ref().is_some_and(|check| check.repeats);
         let status = &mut self.record.status;
-        let is_new = status.readiness.as_ref().is_some_and(|last| !last.is_ready && **last != result);
+        let differs = |last: &ReadinessResult| {
+            if last.is_ready { repeats && !result.is_ready } else { *last != result }
+        };
+        let is_new = status.readiness.as_deref().is_some_and(differs);
         if status.state != TaskState::Running || !is_new || self.withdrawal.is_some() {
             return;
         }

@@ -340,7 +340,7 @@ impl Task {
                 readiness_check: launch
                     .readiness_check
                     .clone()
-                    .filter(|_| !self.has_passed_readiness_check()),
+                    .filter(|check| check.repeats || !self.has_passed_readiness_check()),
                 network: TaskNetwork::of(&self.record),
                 is_new_task,
             });

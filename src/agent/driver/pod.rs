@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all, select_all};
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::command::RunningCommand;
@@ -23,13 +22,11 @@ use super::{
 };
 use crate::core::exit_text::describe_exit;
 use crate::driver::CheckExit;
+use crate::driver_types::{NETWORK_CONTAINER, NETWORK_IMAGE};
 use platformd_core::domain::{
-    CheckCommand, InstanceId, KILL_GRACE, PodContainer, TaskLaunch, Timestamp, VolumeContent,
+    CheckCommand, InstanceId, KILL_GRACE, LaunchContainer, PodContainer, TaskLaunch, Timestamp, VolumeContent,
 };
 use platformd_core::protocol::ExecRequest;
-
-/// How long to wait, after a container fails to start, to see whether an earlier container has exited.
-const ENDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct PodDriver {
     /// Runs the individual containers, and all tasks that are not pods.
@@ -48,45 +45,91 @@ impl PodDriver {
         pod: &TaskLaunch,
         cancellation: &CancellationToken,
     ) -> Result<Started, DriverError> {
-        let (mut containers, mut ip_addresses) = (Vec::new(), Vec::new());
+        let (mut network, mut containers, mut ip_addresses) = (None, Vec::new(), Vec::new());
+        if let Some(launch) = network_launch(pod) {
+            let started =
+                self.start_container(pod, (NETWORK_CONTAINER, &launch), false, cancellation).await?;
+            (network, ip_addresses) = (Some(started.handle), started.ip_addresses);
+        }
         for container in &pod.containers {
-            let launch = container_launch(pod, container, &containers);
-            let error = match self.driver.start(&launch, cancellation.clone()).await {
-                Ok(started) => {
-                    containers.push(started.handle);
-                    // Podman repeats the addresses for each container that joins the network.
-                    if ip_addresses.is_empty() {
-                        ip_addresses = started.ip_addresses;
-                    }
-                    continue;
-                }
-                Err(error) => with_container_name(error, &container.name, !containers.is_empty()),
-            };
-            if matches!(error, DriverError::Unavailable { .. }) {
-                return Err(error); // The next attempt finds the containers that run.
+            let launch = container_launch(pod, container, network.as_ref());
+            let may_exist = network.is_some() || !containers.is_empty();
+            let started =
+                self.start_container(pod, (&container.name, &launch), may_exist, cancellation).await?;
+            // Podman repeats the addresses for each container that joins the network.
+            if ip_addresses.is_empty() {
+                ip_addresses = started.ip_addresses;
             }
-            if matches!(error, DriverError::Failed(_)) && self.has_ended_container(&containers).await {
-                // A container cannot join the network of one that has exited. Report that exit instead of this error.
-                tracing::info!(task = %pod.task, %error, "pod ended while it was started");
-                let removed = self.driver.remove(&TaskHandle::of_container(container)).await;
-                removed.map_err(|error| with_container_name(error, &container.name, true))?;
+            let step = container
+                .is_init
+                .then(|| cancellation.run_until_cancelled(self.driver.wait(&started.handle)));
+            let may_go_on = match OptionFuture::from(step).await {
+                None => true,
+                Some(Some(Err(error @ DriverError::Unavailable { .. }))) => {
+                    return Err(with_container_name(error, &container.name, true));
+                }
+                Some(ended) => matches!(ended, Some(Ok(ended)) if ended.exit.code == Some(0)),
+            };
+            containers.push(started.handle);
+            // The wait for the pod reports the failure, with the output of the step.
+            if !may_go_on {
                 break;
             }
-            return Err(match self.clean_up(pod).await {
-                Err(unavailable @ DriverError::Unavailable { .. }) => {
-                    with_container_name(unavailable, &container.name, true)
-                }
-                _ => error, // The agent removes what is left.
-            });
         }
-        let started = Some(PodHandle { containers, kill_grace: pod.kill_grace });
+        let started = Some(PodHandle::new(containers, network, pod));
         Ok(Started { handle: TaskHandle { pod: started, ..TaskHandle::new(pod.task.clone()) }, ip_addresses })
     }
 
-    async fn has_ended_container(&self, containers: &[TaskHandle]) -> bool {
-        let waits = containers.iter().map(|container| self.driver.wait(container));
-        !containers.is_empty()
-            && timeout(ENDED_TIMEOUT, select_all(waits)).await.is_ok_and(|(ended, ..)| ended.is_ok())
+    /// Removes the whole pod if the start fails for good.
+    async fn start_container(
+        &self,
+        pod: &TaskLaunch,
+        (name, launch): (&str, &TaskLaunch),
+        may_exist: bool,
+        cancellation: &CancellationToken,
+    ) -> Result<Started, DriverError> {
+        let error = match self.driver.start(launch, cancellation.clone()).await {
+            Ok(started) => return Ok(started),
+            Err(error) => with_container_name(error, name, may_exist),
+        };
+        if matches!(error, DriverError::Unavailable { .. }) {
+            return Err(error); // The next attempt finds the containers that run.
+        }
+        Err(match self.clean_up(pod).await {
+            Err(unavailable @ DriverError::Unavailable { .. }) => {
+                with_container_name(unavailable, name, true)
+            }
+            _ => error, // The agent removes what is left.
+        })
+    }
+
+    /// Frees the host ports of a pod whose containers have ended.
+    async fn end_network(&self, pod: &PodHandle) -> Result<(), DriverError> {
+        let Some(network) = &pod.network else { return Ok(()) };
+        self.driver.stop(network, Duration::ZERO).await?;
+        match self.driver.wait(network).await {
+            Err(error @ DriverError::Unavailable { .. }) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stops the containers if they lose their network.
+    async fn wait_for_end(&self, pod: &PodHandle) -> Result<Ended, DriverError> {
+        let guard = async {
+            if let Some(network) = &pod.network {
+                match self.driver.wait(network).await {
+                    Ok(_) | Err(DriverError::Missing) => self.stop_all(pod, pod.kill_grace).await?,
+                    Err(error) => return Err(error),
+                }
+            }
+            std::future::pending().await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = self.wait_for_containers(pod) => ended?,
+            failed = guard => return failed,
+        };
+        self.end_network(pod).await.map(|()| ended)
     }
 
     async fn clean_up(&self, pod: &TaskLaunch) -> Result<(), DriverError> {
@@ -104,7 +147,7 @@ impl PodDriver {
 
     /// Stops the other containers when one has failed, and returns how that one ended. Otherwise waits until all have
     /// ended.
-    async fn wait_for_end(&self, pod: &PodHandle) -> Result<Ended, DriverError> {
+    async fn wait_for_containers(&self, pod: &PodHandle) -> Result<Ended, DriverError> {
         let wait = |container| async move { (container, self.driver.wait(container).await) };
         let mut waits: FuturesUnordered<_> = pod.containers.iter().map(wait).collect();
         let (mut succeeded, mut failed, mut is_missing) = (Vec::new(), Vec::new(), false);
@@ -135,13 +178,33 @@ impl PodDriver {
     }
 }
 
-/// The launch of one container. Unless the pod uses the host's network, the first Docker container owns the network and
-/// publishes the ports, and later ones join it.
-fn container_launch(pod: &TaskLaunch, container: &PodContainer, started: &[TaskHandle]) -> TaskLaunch {
+fn network_launch(pod: &TaskLaunch) -> Option<TaskLaunch> {
+    let container = LaunchContainer {
+        image: NETWORK_IMAGE.to_owned(),
+        force_pull: false,
+        resolves_tag: false,
+        privileged: false,
+        parameters: vec![("init".to_owned(), "false".to_owned())],
+        volumes: Vec::new(),
+        tty: false,
+        pull_secret: None,
+        has_default_weight: true,
+        ..pod.shared_network()?.clone()
+    };
+    Some(TaskLaunch {
+        app: pod.app.clone(),
+        container: Some(container),
+        ports: pod.ports.clone(),
+        ..TaskLaunch::empty(pod.task.of_container(NETWORK_CONTAINER))
+    })
+}
+
+/// The launch of one container. Unless the pod uses the host's network, it joins `network`, or else publishes the ports.
+fn container_launch(pod: &TaskLaunch, container: &PodContainer, network: Option<&TaskHandle>) -> TaskLaunch {
     let mut launch =
         TaskLaunch { task: container.task(), kill_grace: pod.kill_grace, ..container.launch.clone() };
     if let Some(docker) = launch.container.as_mut().filter(|docker| !docker.host_network) {
-        if let Some(owner) = started.iter().find_map(|container| container.container.as_ref()) {
+        if let Some(owner) = network.and_then(|network| network.container.as_ref()) {
             docker.network = Some(format!("container:{owner}"));
         } else {
             launch.ports.clone_from(&pod.ports);
@@ -163,9 +226,13 @@ fn with_container_name(error: DriverError, name: &str, may_exist: bool) -> Drive
     }
 }
 
-/// The first container of a pod, or the task itself if it is not a pod.
+/// The first container of a pod that is no init step, or the task itself if it is not a pod.
 fn main_container(handle: &TaskHandle) -> &TaskHandle {
-    handle.pod.as_ref().and_then(|pod| pod.containers.first()).unwrap_or(handle)
+    handle
+        .pod
+        .as_ref()
+        .and_then(|pod| pod.containers.get(pod.main).or(pod.containers.last()))
+        .unwrap_or(handle)
 }
 
 impl TaskDriver for PodDriver {
@@ -255,8 +322,8 @@ impl TaskDriver for PodDriver {
     }
 
     fn addresses<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Vec<IpAddr>, DriverError>> {
-        // The first Docker container has the network of a pod.
-        let mut containers = handle.pod.iter().flat_map(|pod| &pod.containers);
+        let mut containers =
+            handle.pod.iter().flat_map(|pod| pod.network.as_deref().into_iter().chain(&pod.containers));
         self.driver.addresses(containers.find(|container| container.needs_runtime()).unwrap_or(handle))
     }
 
@@ -314,6 +381,10 @@ impl TaskDriver for PodDriver {
                     removed => removed?,
                 }
             }
+            self.end_network(pod).await?;
+            if let Some(network) = &pod.network {
+                self.driver.remove(network).await?;
+            }
             task_dir::remove_with(&*self.driver, task_dir(&self.tasks, &handle.task)?).await
         }
         .boxed()
@@ -328,11 +399,13 @@ impl TaskDriver for PodDriver {
                 let task = container.task.without_container();
                 pods.entry(task).or_insert_with(Vec::new).push(container);
             }
-            tasks.extend(pods.into_iter().map(|(task, containers)| TaskHandle {
-                previous_agent: containers.iter().find_map(|it: &TaskHandle| it.previous_agent.clone()),
-                pod: Some(PodHandle { containers, kill_grace: KILL_GRACE }),
-                ..TaskHandle::new(task)
-            }));
+            for (task, mut containers) in pods {
+                let previous_agent = containers.iter().find_map(|it: &TaskHandle| it.previous_agent.clone());
+                let holder = task.of_container(NETWORK_CONTAINER);
+                let network = containers.extract_if(.., |it| it.task == holder).last().map(Box::new);
+                let pod = Some(PodHandle { containers, kill_grace: KILL_GRACE, network, main: 0 });
+                tasks.push(TaskHandle { previous_agent, pod, ..TaskHandle::new(task) });
+            }
             Ok(tasks)
         }
         .boxed()
@@ -378,7 +451,8 @@ mod tests {
         let driver = PodDriver::new(Arc::new(machine.driver()), dir.path().to_owned());
         let task = TaskId::new("web.instance-1._app.1");
         let mut pod = TaskRecord::with_id_only(&task, "", Timestamp::default()).launch;
-        let container = |name: &str| PodContainer { name: name.to_owned(), launch: pod.clone() };
+        let container =
+            |name: &str| PodContainer { name: name.to_owned(), launch: pod.clone(), is_init: false };
         pod.containers = ["web", "proxy"].map(container).to_vec();
 
         machine.set_start_duration(Duration::from_secs(2));

@@ -245,6 +245,7 @@ impl Plan {
         }
         notes.extend(decoded.warnings.into_iter().map(|warning| warning.message));
         notes.extend(needed_settings(&decoded.spec));
+        notes.extend(decoded.spec.differences_from_dcos(&id));
         for (container, spec) in decoded.spec.containers() {
             notes.extend(
                 needed_settings(&spec).into_iter().map(|note| format!("container {container} {note}")),

@@ -54,7 +54,7 @@ impl RunSpec {
                 .images()
                 .find_map(|docker| StoredImageName::parse(&docker.image))
                 .map(|name| name.architecture),
-            level: Level::MIN,
+            level: if self.has_init_step() { Level::V0_5 } else { Level::MIN },
         }
     }
 }

@@ -84,6 +84,9 @@ pub struct TaskLaunch {
     /// The task gets SIGHUP when the leader sends a greater value, after a key that the app uses has changed.
     #[serde(default)]
     pub reload_index: u64,
+    /// The numbers of its GPUs. The agent chooses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gpu_devices: Vec<u32>,
     /// The containers of a pod. Empty for an app.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<PodContainer>,
@@ -98,6 +101,9 @@ pub struct PodContainer {
     pub name: String,
     /// Its task id is that of the pod, and `containers` is empty.
     pub launch: TaskLaunch,
+    /// See [`super::ContainerSpec::is_init`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_init: bool,
 }
 
 impl PodContainer {
@@ -142,6 +148,7 @@ impl TaskLaunch {
             private_ports: Vec::new(),
             guarded_ports: Vec::new(),
             required_volume: None,
+            gpu_devices: Vec::new(),
             containers: Vec::new(),
             executor: None,
         }
@@ -191,6 +198,18 @@ impl TaskLaunch {
                 && self.secrets.is_empty()
                 && self.volumes.is_empty()
                 && self.agent_volumes.is_empty())
+    }
+
+    /// The first container of a pod in which several share a network of their own. A further one then holds that network,
+    /// so that it outlives each of them.
+    pub fn shared_network(&self) -> Option<&LaunchContainer> {
+        let mut sharing = self
+            .containers
+            .iter()
+            .filter_map(|it| it.launch.container.as_ref())
+            .filter(|it| !it.host_network);
+        let first = sharing.next();
+        sharing.next().and(first)
     }
 
     /// The container of this pod that defines the health check with this index.
@@ -334,6 +353,9 @@ pub struct LaunchReadinessCheck {
     /// For the header `Host`, in place of the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,
+    /// Whether it goes on after its first success.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats: bool,
 }
 
 /// What a new version of a Compose service must show once before it is ready: that one of its TCP ports is open, if it has any.

@@ -18,6 +18,7 @@ pub mod confinement;
 pub mod constraint;
 pub mod container;
 pub mod datacenter;
+pub mod dcos;
 pub mod deployment;
 pub mod error_rate;
 pub mod every_agent;

@@ -28,6 +28,9 @@ pub struct ContainerSpec {
     /// The protocols of endpoints as clients named them, such as `http`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub protocols: BTreeMap<String, Vec<String>>,
+    /// Whether it must exit with 0 before the next containers start. Needs [`Level::V0_5`](super::Level::V0_5).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_init: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +114,10 @@ impl RunSpec {
             pod: Some(pod),
             ..shared
         }
+    }
+
+    pub fn has_init_step(&self) -> bool {
+        self.pod.iter().flat_map(|pod| &pod.containers).any(|container| container.is_init)
     }
 
     /// The containers of a pod, each as an app definition that includes the settings inherited from the pod.

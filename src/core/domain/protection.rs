@@ -2,15 +2,29 @@
 //!
 //! Protection belongs to a port, not to one of its routes, so every host name and the service port have the same.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::host_route::entries;
 use super::routed_port::{LB_PREFIX, OWN_PREFIX, is_true_in_marathon_lb};
 use super::{FileContent, RunSpec, parse_password_file, secret_name};
 
-/// The labels of a port that protect it or redirect its requests, without `PLATFORMD_{n}_`.
-pub(super) const FRONT_DOOR_LABELS: [&str; 6] =
-    ["REDIRECT_FROM", "BASIC_AUTH", "ALLOW_FROM", "PROTECTED_PATHS", "STICKY", "HTTPS_REDIRECT"];
+/// The labels of a port that protect it or handle its requests, without `PLATFORMD_{n}_`.
+pub(super) const FRONT_DOOR_LABELS: [&str; 7] = [
+    "REDIRECT_FROM",
+    "BASIC_AUTH",
+    "ALLOW_FROM",
+    "PROTECTED_PATHS",
+    "STICKY",
+    "HTTPS_REDIRECT",
+    "RESPONSE_TIMEOUT",
+];
+
+/// The value of the label `RESPONSE_TIMEOUT`, which is in seconds.
+pub(super) fn parse_response_timeout(seconds: &str) -> Option<Duration> {
+    seconds.parse().ok().filter(|seconds| (1..=86_400).contains(seconds)).map(Duration::from_secs)
+}
 
 /// Who may use a port. A client has to meet both conditions. A value that is not valid admits nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +97,11 @@ impl RunSpec {
             Some(value) => value.eq_ignore_ascii_case("true"),
             None => self.group_label(index, "STICKY").is_some_and(is_true_in_marathon_lb),
         }
+    }
+
+    /// The longest wait for the head of a response from the port at `index`.
+    pub fn response_timeout(&self, index: usize) -> Option<Duration> {
+        parse_response_timeout(self.own_label(index, "RESPONSE_TIMEOUT")?)
     }
 
     /// Whether plain HTTP for the host names of the port at `index` is never redirected to HTTPS.

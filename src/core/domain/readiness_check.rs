@@ -23,7 +23,7 @@ pub struct ReadinessCheck {
     pub preserve_last_response: bool,
 }
 
-/// Latest result of a readiness check. After a success, the check does not run again.
+/// Latest result of a readiness check. After a success, the check runs again only if the app repeats it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReadinessResult {
@@ -47,7 +47,14 @@ pub struct ReadinessResponse {
     pub body: String,
 }
 
+/// With `true`, an instance gets requests only while its readiness check passes.
+pub const REPEAT_READINESS_LABEL: &str = "PLATFORMD_REPEAT_READINESS";
+
 impl RunSpec {
+    pub fn repeats_readiness_check(&self) -> bool {
+        self.labels.get(REPEAT_READINESS_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
     /// `None` if there is nothing to check, or a readiness check says when the service is up.
     pub fn release_check(&self) -> Option<ReleaseCheck> {
         let options = &self.upgrade.options;

@@ -46,6 +46,9 @@ pub struct Exposure {
     /// A cookie keeps each client with one instance.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_sticky: bool,
+    /// A request without the head of a response by then gets status 504.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response_timeout: Option<std::time::Duration>,
     /// Requests for `hosts` are never redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_plain_http: bool,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{images, pod, task_env};
+use platformd_core::domain::dcos::DCOS_NETWORK;
 use platformd_core::domain::{
     AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, InstanceId, KeyChangeAction,
     LaunchCheck, LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Level, Network,
@@ -97,6 +98,7 @@ pub(super) fn launch(
         kill_grace: spec.kill_grace(),
         min_ready: upgrade.options.min_ready(),
         reload_index: reload_index(app_version),
+        gpu_devices: Vec::new(),
         containers: Vec::new(),
         executor: None,
     })
@@ -218,7 +220,7 @@ pub(super) fn launch_container(
         parameters: parameters.clone(),
         host_network: spec.is_host_network(),
         network: spec.networks.iter().find_map(|network| match network {
-            Network::Named { name, .. } => Some(name.clone()),
+            Network::Named { name, .. } => Some(name.clone()).filter(|name| name != DCOS_NETWORK),
             Network::Host | Network::Bridge | Network::Project { .. } => None,
         }),
         volumes: host_volumes(container),
@@ -286,7 +288,13 @@ fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck
         None => *ports.get(spec.host_port_index(&check.port_name)?)?,
     };
     let host_name = spec.readiness_host();
-    Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port, host_name })
+    Some(LaunchReadinessCheck {
+        check: check.clone(),
+        host_port,
+        container_port,
+        host_name,
+        repeats: spec.repeats_readiness_check(),
+    })
 }
 
 #[cfg(test)]

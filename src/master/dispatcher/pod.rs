@@ -37,7 +37,8 @@ pub(super) fn containers(
             next_check_index += 1;
         }
         share_volumes(&mut launch);
-        Some(PodContainer { name: name.to_owned(), launch })
+        let is_init = pod.pod.iter().flat_map(|pod| &pod.containers).any(|it| it.name == name && it.is_init);
+        Some(PodContainer { name: name.to_owned(), launch, is_init })
     };
     pod.containers().map(container).collect()
 }

@@ -110,7 +110,13 @@ pub async fn forward(
             },
         };
         let mut sent = pin!(sender.send(request));
+        // Boxed, since few ports have one.
+        let mut limit =
+            tally.service.routes().response_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         let sent = poll_fn(|cx| match sent.as_mut().poll(cx) {
+            Poll::Pending if limit.as_mut().is_some_and(|limit| limit.as_mut().poll(cx).is_ready()) => {
+                Poll::Ready(Err(Failure::Stalled))
+            }
             Poll::Pending if client.is_stalled.load(Ordering::Relaxed) => Poll::Ready(Err(Failure::Stalled)),
             sent => sent.map(Ok),
         });

@@ -45,6 +45,7 @@ pub struct ActiveRoutes {
     pub is_awaited: bool,
     pub guard: Option<Arc<Guard>>,
     pub is_sticky: bool,
+    pub response_timeout: Option<Duration>,
     pub keeps_plain_http: bool,
     pub logging: RequestLogging,
     pub balancer: Balancer,

@@ -446,6 +446,7 @@ fn active_routes(routes: &ServiceRoutes, balancer: Balancer, guard: Option<Arc<G
     ActiveRoutes {
         guard,
         is_sticky: routes.exposure.is_sticky,
+        response_timeout: routes.exposure.response_timeout,
         keeps_plain_http: routes.exposure.keeps_plain_http,
         logging: routes.exposure.request_logging,
         app: routes.app.clone(),

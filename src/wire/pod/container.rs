@@ -62,7 +62,8 @@ pub(super) fn read(item: &Item, networks: &[Network], problems: &Problems) -> Op
     }
     let mounts = fields.list("volumeMounts").unwrap_or_default();
     let mounts = mounts.iter().filter_map(|item| read_mount(item, problems)).collect();
-    let mut container = ContainerSpec { name: name.unwrap_or_default(), spec, mounts, protocols };
+    let is_init = fields.flag("init").unwrap_or_default();
+    let mut container = ContainerSpec { name: name.unwrap_or_default(), spec, mounts, protocols, is_init };
     container.spec.health_checks = read_health_check(&mut fields, &container).into_iter().collect();
     fields.finish();
     Some(container)

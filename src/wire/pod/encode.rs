@@ -156,6 +156,7 @@ fn container(container: &ContainerSpec) -> Value {
     put(&mut map, "healthCheck", health_checks.first().map(|check| health_check(check, container)));
     let grace = kill_grace.map(|grace| json!({ "killGracePeriodSeconds": seconds(grace) }));
     put(&mut map, "lifecycle", grace);
+    put(&mut map, "init", container.is_init.then_some(Value::Bool(true)));
     put(&mut map, "tty", tty.then_some(Value::Bool(true)));
     put_non_empty(&mut map, "endpoints", endpoints(container));
     put_non_empty(&mut map, "environment", inputs::write_env(spec));

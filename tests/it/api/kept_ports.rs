@@ -94,3 +94,15 @@ async fn warns_once_about_a_dependency_or_an_affinity_that_names_nothing() {
     let text = put(&api, "shop/api", near).await;
     assert!(text.contains("affinity to /shop/cach") && !text.contains("databse"), "{text}");
 }
+
+#[tokio::test]
+async fn names_what_differs_from_dcos() {
+    let mapping = json!({"containerPort": 80, "labels": {"VIP_0": "/orders:8080"}});
+    let container = json!({"docker": {"image": "web:1"}, "portMappings": [mapping]});
+    let app = json!({"networks": [{"mode": "container", "name": "dcos"}], "container": container});
+    let text = put(&api(), "orders", app).await;
+    assert!(
+        text.contains("VIP /orders:8080 of /orders is not served") && text.contains("Docker's bridge"),
+        "{text}"
+    );
+}

@@ -99,7 +99,11 @@ impl Pods {
                 source,
                 file_mode: None,
             });
-            pod.containers.push(PodContainer { name: (*name).to_owned(), launch });
+            pod.containers.push(PodContainer {
+                name: (*name).to_owned(),
+                launch,
+                is_init: name.starts_with("init"),
+            });
         }
         pod
     }
@@ -166,6 +170,38 @@ async fn shares_network_between_containers_of_pod() {
 }
 
 #[tokio::test]
+async fn network_outlives_the_first_container_and_its_loss_ends_the_pod() {
+    let Some(pods) = containers(2).await else { return };
+    let (driver, host) = (pods.driver(), free_port());
+    let mut launch = pods.pod(&[("init", "true"), ("server", "exec /probe serve 8080")]);
+    launch.ports = vec![PortBinding { host, container: image::PORT, transport: PortProtocol::Tcp }];
+    let handle = start(&driver, &launch).await;
+    assert_eq!(get_body(host).await, "v1");
+    let [found] = within(driver.list()).await.unwrap().try_into().unwrap();
+    let network = found.pod.unwrap().network.unwrap();
+    within(pods.combined().await.stop(&network, Duration::ZERO)).await.unwrap();
+    assert!(wait_for_end(&driver, &handle).await.message.starts_with("container 'server': "));
+    within(driver.remove(&handle)).await.unwrap();
+    pods.assert_nothing_left().await;
+}
+
+#[tokio::test]
+async fn starts_the_next_container_only_after_an_init_step_has_succeeded() {
+    for pods in both().await {
+        let driver = pods.driver();
+        for (code, expected) in [(0, "step\nprepared\n"), (3, "step\n")] {
+            let step = format!("cd $MESOS_SANDBOX/shared; sleep 1; echo step; echo > file; exit {code}");
+            let main = "test -e $MESOS_SANDBOX/shared/file && echo prepared || echo early";
+            let handle = start(&driver, &pods.pod(&[("init", &step), ("main", main)])).await;
+            assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(code));
+            assert_eq!(output(&driver, &handle).await, expected);
+            within(driver.remove(&handle)).await.unwrap();
+        }
+        pods.assert_nothing_left().await;
+    }
+}
+
+#[tokio::test]
 async fn stops_other_containers_when_one_fails() {
     for pods in both().await {
         let driver = pods.driver();
@@ -191,7 +227,6 @@ async fn stops_other_containers_when_one_fails() {
 async fn runs_until_all_containers_have_ended_with_0() {
     for pods in both().await {
         let driver = pods.driver();
-        // The first container has the pod's network, so the second one ends first.
         let launch = pods.pod(&[
             ("last", "cd $MESOS_SANDBOX/shared; until test -e done; do sleep 0.1; done; sleep 1; echo last"),
             ("first", "cd $MESOS_SANDBOX/shared; echo first; echo > done"),

@@ -20,5 +20,6 @@ mod sessions;
 mod shared_ports;
 mod switch;
 mod tcp;
+mod timeouts;
 mod transparency;
 mod udp;

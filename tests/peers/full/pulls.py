@@ -3,7 +3,7 @@
 Usage: pulls.py DIR PORT REGISTRY_PORT
 
 * PORT forwards to the registry. Layers of images called `slow` trickle until the file DIR/fast exists, and images
-  called `limited` get 429. It also serves the artifacts /stalled and /protected.
+  called `limited` get 429, and those called `failing` 503 for 6 s from their first request. It also serves the artifacts /stalled and /protected.
 * DIR/engine.sock forwards to Docker, lists the requests in DIR/engine.requests, and names DIR/disk as Docker's directory.
 """
 
@@ -21,6 +21,7 @@ from pathlib import Path
 
 DIR, PORT, REGISTRY_PORT = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
 CHUNK_BYTES = 64 << 10
+FIRST_REQUESTS = {}
 
 
 class Front(http.server.BaseHTTPRequestHandler):
@@ -43,6 +44,8 @@ class Front(http.server.BaseHTTPRequestHandler):
         elif self.path == "/protected":
             expected = "Basic " + base64.b64encode(b"ann:p@ss").decode()
             self.respond(200 if self.headers["Authorization"] == expected else 401, [], 0)
+        elif "/failing/" in self.path and time.monotonic() < FIRST_REQUESTS.setdefault("failing", time.monotonic()) + 6:
+            self.respond(503, [], 0)
         elif "/limited/" in self.path:
             body = json.dumps({"errors": [{"code": "TOOMANYREQUESTS", "message": "pull rate limit"}]}).encode()
             self.respond(429, [("Content-Type", "application/json")], len(body))

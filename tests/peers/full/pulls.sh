@@ -59,6 +59,15 @@ is_rate_limited() {
 check "a 429 of the registry gets its own advice" is_rate_limited
 delete limited
 
+outlasts_failure() {
+    create failing "$images/failing:1"
+    soon answers failing 1 back
+    has /v2/apps/failing '.app.lastTaskFailure == null'
+}
+push failing:1 back
+check "a 503 of the registry fails no task if it passes" outlasts_failure
+delete failing
+
 # process ID URI
 process() {
     api /v2/apps -d "{\"id\": \"$1\", \"cmd\": \"exit 7\", \"cpus\": 0.1, \"instances\": 2, \"backoffSeconds\": 60,

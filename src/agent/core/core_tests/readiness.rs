@@ -79,8 +79,13 @@ fn task_with_readiness_check_is_ready_once_it_has_passed() {
         ready_statuses: vec![200],
         preserve_last_response: false,
     };
-    let readiness_check =
-        Some(LaunchReadinessCheck { check, host_port: 31000, container_port: None, host_name: None });
+    let readiness_check = Some(LaunchReadinessCheck {
+        check,
+        host_port: 31000,
+        container_port: None,
+        host_name: None,
+        repeats: false,
+    });
     let checked = |result| Input::ReadinessChecked { task: TaskId::new("a"), result };
     let passed = ReadinessResult { is_ready: true, ..ReadinessResult::default() };
 
@@ -93,6 +98,13 @@ fn task_with_readiness_check_is_ready_once_it_has_passed() {
     agent.check(checked(passed.clone()), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
     assert!(is_ready(&agent));
     agent.check(checked(ReadinessResult::default()), &[]);
+
+    let repeated = readiness_check.clone().map(|check| LaunchReadinessCheck { repeats: true, ..check });
+    let mut agent = TestAgent::with_running_task(TaskLaunch { readiness_check: repeated, ..a_launch("a") });
+    for result in [passed.clone(), ReadinessResult::default(), passed.clone()] {
+        agent.input(checked(result.clone()));
+        assert_eq!(is_ready(&agent), result.is_ready);
+    }
 
     let launch = TaskLaunch { readiness_check, ..a_launch_with_health_check("a", HealthProtocol::Http, 0) };
     let mut agent = TestAgent::with_running_task(launch);

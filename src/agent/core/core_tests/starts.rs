@@ -119,3 +119,19 @@ fn retries_starts_and_stops_when_runtime_recovers() {
     agent.check(Input::TimerFired(Timer::RetryStart(TaskId::new("b"))), &[]);
     agent.check(fire(Timer::RetryStop), &[]);
 }
+
+#[test]
+fn gives_each_gpu_to_one_task() {
+    let needing = |task: &str, gpus: u64| {
+        let mut launch = a_launch(task);
+        launch.resources.gpus = platformd_core::domain::Scalar::from_thousandths(gpus * 1000);
+        launch
+    };
+    let agent = TestAgent::with_running_task(needing("a", 2));
+    assert_eq!(agent.saved.last().unwrap().launch.env["CUDA_VISIBLE_DEVICES"], "0,1");
+    let devices = |launch| agent.core.with_gpus(launch).gpu_devices;
+    assert_eq!(
+        [devices(needing("a", 2)), devices(needing("b", 1)), devices(needing("c", 0))],
+        [vec![0, 1], vec![2], vec![]]
+    );
+}

@@ -12,6 +12,7 @@ use bollard::models::{
 use super::{DockerSettings, LABEL_AGENT, LABEL_APP, LABEL_TASK, container_name, parameters};
 use crate::driver::DriverError;
 use crate::driver::limits::Limits;
+use platformd_core::domain::container::parameter::Gpus;
 use platformd_core::domain::{LaunchContainer, PortBinding, PortProtocol, Process, TaskLaunch};
 
 pub(crate) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
@@ -58,6 +59,10 @@ pub(super) fn create_request(
         host.port_bindings = Some(map);
     }
     parameters::apply(&container.parameters, &mut body, &mut host)?;
+    if !launch.gpu_devices.is_empty() {
+        let devices = Gpus::Devices(launch.gpu_devices.iter().map(u32::to_string).collect());
+        host.device_requests.get_or_insert_with(|| vec![parameters::gpu_request(devices)]);
+    }
     body.host_config = Some(host);
     if container.has_console {
         super::console::open_input(&mut body);

@@ -27,6 +27,7 @@ mod inspection;
 mod leftovers;
 mod load;
 mod name_server;
+mod network_image;
 mod ownership;
 mod parameters;
 pub(super) mod pause;
@@ -237,6 +238,7 @@ impl DockerDriver {
         if matches!(&created, Err(CallError::NotFound(_))) {
             match self.images.puller.find_by_digest(&image).await {
                 Some(id) => body.image = Some(id),
+                None if image == crate::driver_types::NETWORK_IMAGE => self.load_network_image().await?,
                 None => self.images.puller.pull(&image, &request).await?,
             }
             created = self.create(launch, body, None).await;

@@ -121,7 +121,7 @@ fn insert(map: &mut Option<HashMap<String, String>>, name: String, value: String
     map.get_or_insert_default().insert(name, value);
 }
 
-fn gpu_request(gpus: Gpus) -> DeviceRequest {
+pub(super) fn gpu_request(gpus: Gpus) -> DeviceRequest {
     let (count, device_ids) = match gpus {
         Gpus::All => (Some(-1), None),
         Gpus::Count(count) => (Some(count.into()), None),

@@ -30,6 +30,20 @@ use platformd_core::domain::{ImageName, LaunchContainer, PullProgress, RegistryL
 const PULLS_MAX: usize = 3;
 /// A cached image is used if its registry does not resolve the tag within this time.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Between the attempts of one pull while the registry answers with 429 or 5xx.
+const RETRY_PAUSES: [Duration; 4] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4), Duration::from_secs(8)];
+/// How engines pass these on. containerd's image store keeps only the registry's message.
+const RATE_LIMITS: [&str; 4] = ["toomanyrequests", "too many requests", "http 429", "rate limit"];
+const SERVER_ERRORS: [&str; 7] = [
+    "500 internal server error",
+    "502 bad gateway",
+    "503 service",
+    "504 gateway",
+    "status: 5",
+    "status code 5",
+    "service unavailable",
+];
 
 /// What a task needs for a pull.
 pub(super) struct PullRequest<'a> {
@@ -80,7 +94,7 @@ struct Pull {
 struct PullError {
     message: String,
     is_permanent: bool,
-    /// Whether the registry had resolved the tag.
+    /// Whether a layer had begun to download.
     has_begun: bool,
 }
 
@@ -227,7 +241,9 @@ impl Puller {
         let (registry, read_files) = (name.registry().to_owned(), files.clone());
         let credentials = env::blocking(move || read_files.read(&registry)).await;
         let credentials = credentials.map_err(|error| failed(format!("cannot {error}")))?;
-        let join = |is_cached| self.join(request.task, image, &credentials, &files, is_cached);
+        let may_use_cache = is_cached && !request.container.force_pull;
+        let join =
+            |is_cached| self.join(request.task, image, &credentials, &files, (is_cached, may_use_cache));
         let mut pull = join(is_cached);
         let needs_current = (request.container.force_pull || request.container.resolves_tag)
             && !is_in_cluster_registry(image);
@@ -237,7 +253,7 @@ impl Puller {
             pull.outcome.clone().await?;
             pull = join(true);
         }
-        if is_cached && !request.container.force_pull {
+        if may_use_cache {
             let is_slow = timeout(RESOLVE_TIMEOUT, pull.outcome.clone()).await.is_err();
             if is_slow && !pull.progress.lock().has_begun {
                 return Err(failed(format!("no response from the registry within {RESOLVE_TIMEOUT:?}")));
@@ -252,7 +268,7 @@ impl Puller {
         image: &str,
         credentials: &Credentials,
         files: &CredentialFiles,
-        is_cached: bool,
+        cache: (bool, bool),
     ) -> Arc<Pull> {
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, pull| pull.strong_count() > 0);
@@ -262,8 +278,7 @@ impl Puller {
         let pull = waiting.values().filter_map(Weak::upgrade).find(is_same).unwrap_or_else(|| {
             let (image, credentials, progress) = (image.to_owned(), credentials.clone(), Arc::default());
             let source = (credentials.clone(), files.pull_secret.clone());
-            let outcome =
-                Arc::clone(&self.shared).run(image.clone(), source, Arc::clone(&progress), is_cached);
+            let outcome = Arc::clone(&self.shared).run(image.clone(), source, Arc::clone(&progress), cache);
             Arc::new(Pull { image, credentials, progress, outcome: outcome.boxed().shared() })
         });
         waiting.insert(task.clone(), Arc::downgrade(&pull));
@@ -281,12 +296,21 @@ impl PullContext {
         loaded.map_err(|reason| PullError { message: message(reason), is_permanent: false, has_begun: false })
     }
 
+    async fn pull_once(
+        &self,
+        image: &str,
+        credentials: Option<bollard::auth::DockerCredentials>,
+        progress: &Mutex<Progress>,
+    ) -> Result<(), CallError> {
+        pull_progress::follow(self.engine.pull(image, credentials)?, progress, &self.any_progress_at).await
+    }
+
     async fn run(
         self: Arc<Self>,
         image: String,
         (credentials, pull_secret): (Credentials, Option<PathBuf>),
         progress: Arc<Mutex<Progress>>,
-        is_cached: bool,
+        (is_cached, may_use_cache): (bool, bool),
     ) -> Result<Option<String>, PullError> {
         // The pull of a cached image usually downloads nothing, so it does not wait for those that do.
         let _permit = if is_cached { None } else { Some(self.permits.acquire().await) };
@@ -296,12 +320,19 @@ impl PullContext {
             self.load(&image, &progress).await?;
         } else {
             let login = credentials.login().await;
-            let pulled = match self.engine.pull(&image, login.credentials) {
-                Ok(messages) => pull_progress::follow(messages, &progress, &self.any_progress_at).await,
-                Err(error) => Err(error),
-            };
-            pulled
-                .map_err(|error| pull_error(&image, error, login.helper_error, progress.lock().has_begun))?;
+            let has_begun = || progress.lock().bytes().0 > 0;
+            let pull = || self.pull_once(&image, login.credentials.clone(), &progress);
+            let mut pulled = pull().await;
+            for pause in RETRY_PAUSES {
+                // The caller starts the cached image instead.
+                if !pulled.as_ref().is_err_and(is_passing) || (may_use_cache && !has_begun()) {
+                    break;
+                }
+                tracing::info!(image, ?pause, "the registry is busy or failing; pulling again after a pause");
+                tokio::time::sleep(pause).await;
+                pulled = pull().await;
+            }
+            pulled.map_err(|error| pull_error(&image, error, login.helper_error.clone(), has_begun()))?;
         }
         let digest = progress.lock().digest.clone();
         let Some(name) = ImageName::parse(&image) else { return Ok(digest) };
@@ -344,6 +375,11 @@ fn registry_digests<'a>(
     own.filter_map(|name| name.digest).filter(|digest| is_image_digest(digest))
 }
 
+fn is_passing(error: &CallError) -> bool {
+    let (CallError::NotFound(reason) | CallError::Refused(reason)) = error else { return false };
+    RATE_LIMITS.iter().chain(&SERVER_ERRORS).any(|text| reason.to_lowercase().contains(text))
+}
+
 /// The engine passes on the registry's error as text only.
 fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_begun: bool) -> PullError {
     let (reason, is_permanent) = match error {
@@ -356,9 +392,13 @@ fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_b
     let mentions = |texts: &[&str]| texts.iter().any(|text| reason.to_lowercase().contains(text));
     let advice = if !is_permanent {
         "check the agent's connection to the registry".to_owned()
-    } else if mentions(&["toomanyrequests", "too many requests", "http 429"]) {
+    } else if mentions(&RATE_LIMITS) {
         "the registry limits the rate of pulls; log in with 'platformd registry login', or use a mirror"
             .to_owned()
+    } else if mentions(&SERVER_ERRORS) {
+        "the registry is failing; try again later".to_owned()
+    } else if mentions(&["x509:", "tls:"]) {
+        "the agent's Docker does not trust the registry; check its certificate".to_owned()
     } else if mentions(&["no space left"]) {
         "free space on Docker's disk".to_owned()
     } else if image.contains('@') && mentions(&["manifest unknown"]) {

@@ -25,6 +25,9 @@ pub(super) fn check(
         "STICKY" | "HTTPS_REDIRECT" if !value.eq_ignore_ascii_case("true") => {
             return Err(format!("expected true or false, not '{}'", shortened(value)));
         }
+        "RESPONSE_TIMEOUT" if crate::domain::protection::parse_response_timeout(value).is_none() => {
+            return Err(format!("expected 1 to 86400 seconds, not '{}'", shortened(value)));
+        }
         "ALLOW_FROM" => return parse_networks(value).map(drop).map_err(|_| expected_networks(value)),
         "BASIC_AUTH" => drop(parse_secret_name(value)?),
         "PROTECTED_PATHS" => check_paths(spec, index, value)?,

@@ -60,6 +60,12 @@ pub(super) fn violations(id: &AppId, spec: &RunSpec, pod: &PodSpec) -> Violation
         check_dns_label(Some(&container.name), &format!("{path}/name"), &mut violations);
         check_mounts(container, pod, &path, &mut violations);
         check_process(container, &path, &mut violations);
+        let is_step = at + 1 < pod.containers.len()
+            && container.spec.health_checks.is_empty()
+            && container.spec.ports().next().is_none();
+        let message =
+            "is only for a container that another follows, and that has no endpoint and no health check";
+        violations.require(!container.is_init || is_step, &format!("{path}/init"), message);
         let own = app(Some(id), &as_app(container, spec, pod)).0;
         let own = own.iter().filter_map(|violation| with_pod_path(violation, &CONTAINER_FIELDS));
         violations.0.extend(own.map(|violation| violation.below(&path)));

@@ -114,6 +114,8 @@ impl Resolver<'_> {
             keys_index: 0,
         });
         warnings.extend(service_ports::port_warnings(state, &spec));
+        let known = current.map(|it| it.spec.differences_from_dcos(app)).unwrap_or_default();
+        warnings.extend(spec.differences_from_dcos(app).into_iter().filter(|it| !known.contains(it)));
         let taken = spec.ports().filter(|port| spec.marathon_lb_group(port.index).is_none());
         warnings.extend(taken.filter(|port| self.holder(app, port.service_port).is_some()).map(|port| {
             format!("service port {} stays with the app that has it, so this one gets no requests there; choose another", port.service_port)
@@ -208,6 +210,7 @@ impl Resolver<'_> {
         if self.state.level() < Level::V0_5 {
             if spec.lifecycle.stays_on_agent
                 || spec.lifecycle.priority != 0
+                || spec.has_init_step()
                 || spec.has_segments_or_command_secrets()
                 || spec.upgrade.options.ignore_image_check.is_some()
             {
