@@ -3,6 +3,7 @@
 use super::{VIOLATIONS_MAX, front_door, shortened};
 use crate::domain::host_route::entries;
 use crate::domain::protection::FRONT_DOOR_LABELS;
+use crate::domain::readiness_check::REPEAT_READINESS_LABEL;
 use crate::domain::request_log::{REQUEST_LOG_LABEL, RequestLogging};
 use crate::domain::routed_port::OWN_PREFIX;
 use crate::domain::{HOST_ROUTES_MAX, HostRoute, Port, PortProtocol, RunSpec, TrafficMode, Violation};
@@ -37,6 +38,11 @@ fn violations(spec: &RunSpec) -> Vec<Violation> {
         let message =
             format!("expected 'problems', 'all', either with ',sink', or 'off', not '{}'", shortened(value));
         found.push(Violation::new(format!("/labels/{REQUEST_LOG_LABEL}"), message));
+    }
+    let is_flag = |value: &str| value.to_ascii_lowercase().parse::<bool>().is_ok();
+    if let Some(value) = spec.labels.get(REPEAT_READINESS_LABEL).filter(|it| !is_flag(it)) {
+        let message = format!("expected true or false, not '{}'", shortened(value));
+        found.push(Violation::new(format!("/labels/{REPEAT_READINESS_LABEL}"), message));
     }
     found.extend(front_door::ways_around(spec));
     if hosts > HOST_ROUTES_MAX {
