@@ -189,9 +189,19 @@ tests:
               summary: "/web fails 5% or more of its requests."
               action: platformd logs /web
 
-  - name: each master counts the same failures; lost tasks are the fault of their agent
+  - name: each master counts the same failures; lost tasks are the fault of their agent; a deleted app is no trouble
     interval: 1m
     input_series:
+      - series: platformd_app_instances_desired{cluster="dc1", instance="a", app="/web"}
+        values: 1x45
+      - series: platformd_app_instances_desired{cluster="dc1", instance="a", app="/twice"}
+        values: 1x45
+      - series: platformd_app_instances_desired{cluster="dc1", instance="a", app="/lost"}
+        values: 1x45
+      - series: platformd_app_instances_desired{cluster="dc1", instance="a", app="/deleted"}
+        values: 1x16 stale
+      - series: platformd_app_task_failures_total{cluster="dc1", instance="a", app="/deleted", cause="exit"}
+        values: 0x15 9x30
       - series: platformd_app_task_failures_total{cluster="dc1", instance="a", app="/web", cause="exit"}
         values: 0x15 2x30
       - series: platformd_app_task_failures_total{cluster="dc1", instance="a", app="/web", cause="health"}

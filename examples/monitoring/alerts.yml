@@ -103,7 +103,9 @@ groups:
           action: platformd top {{ $labels.app }}
 
       - alert: PlatformdAppCrashing
-        expr: max by (cluster, app) (sum without (cause) (increase(platformd_app_task_failures_total{cause!="lost"}[15m]))) >= 3
+        expr: |
+          max by (cluster, app) (sum without (cause) (increase(platformd_app_task_failures_total{cause!="lost"}[15m]))) >= 3
+          and on (cluster, app) platformd_app_instances_desired > 0
         for: 1m
         labels: { severity: warning }
         annotations:

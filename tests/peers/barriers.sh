@@ -107,6 +107,7 @@ expect "a neighbour reaches its private port" db answers cluster_place api 198.5
 expect "and no other service" "" answers cluster_place web 198.51.100.1:5432 "198.51.100.1:$host_port"
 expect_match "a job has the networks of its app" '*api*no db*' platformd job run shop.probe --like /shop/web -- \
     sh -c 'busybox wget -qO- http://api/; busybox timeout 2 busybox wget -qO- http://db/ || echo no db'
+expect_match "nslookup needs no final dot" '*Address*' inside cluster_place web busybox nslookup -type=a api
 
 start_agent 2
 wait_for 60 "two agents are ready" has_count 2 agents '"status": "ready"'

@@ -9,6 +9,8 @@ pub(crate) const HOST_REBOOTED: &str = "the host was rebooted";
 pub(crate) const MISSING: &str =
     "the task's container or directory no longer exists; its exit status is unknown";
 
+const NO_LIMIT: &str = "the host ran out of memory";
+
 /// Names of the signals that commonly end tasks.
 const SIGNALS: [(i32, &str); 10] = [
     (1, "SIGHUP"),
@@ -27,7 +29,14 @@ const SIGNALS: [(i32, &str); 10] = [
 pub(crate) fn describe(ended: &Ended, launch: &TaskLaunch) -> String {
     // The message about a pod names its container.
     if ended.exit.out_of_memory && launch.containers.is_empty() {
-        return format!("Killed by the kernel: {}", describe_memory_limit(launch));
+        let cause = describe_memory_limit(launch);
+        // The engine reports a kill by the machine's OOM killer in the same way.
+        let other = if launch.container.is_some() && cause != NO_LIMIT {
+            ", unless the host ran out of memory"
+        } else {
+            ""
+        };
+        return format!("Killed by the kernel: {cause}{other}");
     }
     if !ended.message.is_empty() {
         return ended.message.clone();
@@ -48,7 +57,7 @@ fn describe_memory_limit(launch: &TaskLaunch) -> String {
         None if launch.resources.mem > Scalar::ZERO => {
             format!("used more memory than the app's 'mem' allows ({} MiB)", launch.resources.mem)
         }
-        _ => "the host ran out of memory".to_owned(),
+        _ => NO_LIMIT.to_owned(),
     }
 }
 

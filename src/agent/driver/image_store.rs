@@ -104,7 +104,7 @@ pub trait ImageStore: Send + Sync + 'static {
     fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>>;
 
     /// Where the runtime stores images and containers.
-    fn root_dir(&self) -> BoxFuture<'_, Option<PathBuf>>;
+    fn root_dirs(&self) -> BoxFuture<'_, Vec<PathBuf>>;
 
     /// The reason for disk pressure on the runtime's disk, if any.
     fn check_disk(&self) -> BoxFuture<'_, Option<String>>;

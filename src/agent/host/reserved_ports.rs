@@ -69,9 +69,11 @@ impl PortProbe for ReservedPorts {
 pub struct PortScanner {
     pub ports: Arc<ReservedPorts>,
     settings: PortScanSettings,
-    /// These two are of the previous scan.
+    /// These three are of the previous scan.
     listeners: Listeners,
     seen: ReservedAddresses,
+    /// Ports of proxies, which close them a moment after the table has lost them.
+    of_proxies: BTreeSet<u16>,
     /// `Some` while the file cannot be written.
     unsaved: Option<ReservedAddresses>,
 }
@@ -79,8 +81,9 @@ pub struct PortScanner {
 impl PortScanner {
     /// Scans once. Call it before the proxy gets routes.
     pub async fn start(settings: PortScanSettings) -> Self {
-        let (ports, listeners, seen) = Default::default();
-        env::blocking(move || Self { ports, settings, listeners, seen, unsaved: None }.scan()).await
+        let (ports, listeners, seen, of_proxies) = Default::default();
+        env::blocking(move || Self { ports, settings, listeners, seen, of_proxies, unsaved: None }.scan())
+            .await
     }
 
     pub async fn run(mut self) {
@@ -93,6 +96,12 @@ impl PortScanner {
     fn scan(mut self) -> Self {
         let listeners = listeners();
         let seen = if listeners == self.listeners { self.seen.clone() } else { self.find_owners(&listeners) };
+        if listeners != self.listeners {
+            let sockets = all_pids()
+                .filter(|pid| is_platformd(*pid, "proxy"))
+                .flat_map(|pid| socket_inodes(pid).unwrap_or_default());
+            self.of_proxies = sockets.filter_map(|it| Some(listeners.get(&it)?.port())).collect();
+        }
         let mut reserved = self.record(&seen);
         reserved.extend(&self.settings.configured);
         let all = PortRanges::of(reserved.keys().map(SocketAddr::port));
@@ -103,8 +112,11 @@ impl PortScanner {
             proxy.set_reserved(reserved);
             let own = proxy.listening_ports().plus(&self.settings.task_ports).plus(&all);
             let held = listeners.values().filter(|it| is_overlapping(it.ip(), *listen)).map(SocketAddr::port);
-            let held: BTreeSet<u16> =
-                held.filter(|it| *it < FIRST_EPHEMERAL_PORT && !own.contains(*it)).collect();
+            let held: BTreeSet<u16> = held
+                .filter(|it| {
+                    *it < FIRST_EPHEMERAL_PORT && !own.contains(*it) && !self.of_proxies.contains(it)
+                })
+                .collect();
             report.reserved.extend(by_port.into_iter().take(MACHINE_PORTS_MAX));
             report.held.extend(held.into_iter().take(MACHINE_PORTS_MAX));
         }
@@ -161,11 +173,13 @@ fn program(pid: i32) -> Option<PortOwner> {
                 fs::read_link(format!("/proc/{pid}/ns/pid")).ok() != fs::read_link("/proc/self/ns/pid").ok();
             (!is_session && !is_task && !is_contained).then_some(PortOwner::Sshd)
         }
-        name if name.starts_with("platformd") => {
-            command_line(pid).iter().any(|word| word == "master").then_some(PortOwner::Master)
-        }
-        _ => None,
+        name => (name.starts_with("platformd") && is_platformd(pid, "master")).then_some(PortOwner::Master),
     }
+}
+
+fn is_platformd(pid: i32, command: &str) -> bool {
+    process_name(pid).is_some_and(|name| name.starts_with("platformd"))
+        && command_line(pid).iter().any(|word| word == command)
 }
 
 fn listeners() -> Listeners {

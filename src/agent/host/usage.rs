@@ -36,7 +36,7 @@ pub struct UsageMonitor {
 
 #[derive(Default)]
 struct Sizes {
-    directories: BTreeMap<DirectoryKind, TreeSize>,
+    directories: BTreeMap<(DirectoryKind, String), TreeSize>,
     volumes: Vec<(InstanceId, TreeSize)>,
 }
 
@@ -49,7 +49,8 @@ impl UsageMonitor {
             loop {
                 let mut directories = self.directories().await;
                 for directory in &mut directories {
-                    directory.size = sizes.borrow().directories.get(&directory.kind).copied();
+                    directory.size =
+                        sizes.borrow().directories.get(&(directory.kind, directory.path.clone())).copied();
                 }
                 let (machine, volumes) = (machine.clone(), sizes.borrow().volumes.clone());
                 let usage = MachineUsage { machine, memory: resources::memory(), directories, volumes };
@@ -82,7 +83,7 @@ impl UsageMonitor {
         if let Some(driver) = &self.driver {
             paths.extend(driver.volumes_dir().map(|dir| (DirectoryKind::Volumes, dir.to_owned())));
             if let Some(images) = driver.images() {
-                paths.extend(images.root_dir().await.map(|dir| (DirectoryKind::Docker, dir)));
+                paths.extend(images.root_dirs().await.into_iter().map(|dir| (DirectoryKind::Docker, dir)));
             }
         }
         let percent = u64::from(self.warning_percent);
@@ -110,7 +111,7 @@ impl UsageMonitor {
             }
             for DirectoryUsage { kind, path, .. } in filling {
                 let size = (kind != DirectoryKind::Volumes).then(|| tree_size(Path::new(&path), &parent));
-                sizes.directories.insert(kind, size.flatten().unwrap_or_default());
+                sizes.directories.insert((kind, path), size.flatten().unwrap_or_default());
             }
             (sizes, started_at.elapsed())
         })

@@ -171,6 +171,7 @@ struct FirewallState {
     resolved: BTreeMap<String, Vec<IpNet>>,
     /// `None` until the agent has routes.
     project_ports: Option<BTreeMap<AppId, ProjectPorts>>,
+    vips: Vec<String>,
     guards_ports: bool,
     /// Of the latest attempt to write the table.
     error: Option<String>,
@@ -218,10 +219,10 @@ impl Firewall {
         self.changed.notify_one();
     }
 
-    pub(super) fn set_project_ports(&self, ports: Option<BTreeMap<AppId, ProjectPorts>>) {
+    pub(super) fn set_routes(&self, ports: Option<BTreeMap<AppId, ProjectPorts>>, vips: Vec<String>) {
         let mut state = self.state();
-        if state.project_ports != ports {
-            state.project_ports = ports;
+        if state.project_ports != ports || state.vips != vips {
+            (state.project_ports, state.vips) = (ports, vips);
             self.changed.notify_one();
         }
     }
@@ -262,6 +263,8 @@ impl Firewall {
             "can reach the private ports of other projects"
         } else if !projects.bridges.is_empty() {
             "may not reach each other"
+        } else if !projects.vips.is_empty() {
+            "cannot reach VIPs"
         } else {
             return None;
         };
@@ -339,7 +342,8 @@ impl Firewall {
             served.filter_map(|it| Ipv4Net::new(it.gateway, it.prefix_length).ok().map(|it| it.trunc()));
         let networks = container_bridges().into_iter().map(|(_, network)| network).chain(served).collect();
         let direct = self.direct_routes(&mut state.direct);
-        let projects = ProjectRules { direct, ..self.project_rules(&state, &networks) };
+        let projects =
+            ProjectRules { direct, vips: state.vips.clone(), ..self.project_rules(&state, &networks) };
         // An app of a project becomes internal without new tasks.
         private.host_ports.extend(&projects.closed.local_ports);
         Some((

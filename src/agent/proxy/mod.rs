@@ -15,6 +15,7 @@ mod project_state;
 mod recent_traffic;
 mod resolver;
 mod table;
+mod vips;
 
 use std::fs::File;
 use std::io;
@@ -451,7 +452,8 @@ impl ProxyClient {
         if let Some((hosts, guards_ports)) = has_hosts.then(|| table.cluster_hosts()).flatten() {
             self.firewall.set_hosts(hosts, guards_ports);
         }
-        self.firewall.set_project_ports(table.project_ports());
+        self.firewall
+            .set_routes(table.project_ports(), vips::rules(table.served_vips(), self.settings.listen));
     }
 
     /// Empties the proxy's log if it has become too long.

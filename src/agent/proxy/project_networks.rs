@@ -142,7 +142,7 @@ impl ProjectNetworks {
     pub(super) fn current_problem(&self) -> Option<String> {
         let blocked = self.resolver.has_blocked_project().then(|| {
             "a firewall keeps the containers of projects from this host; allow the interfaces pd-*, as with \
-             'ufw allow in on pd-+', and restart an app of each project"
+             'ufw allow in on pd-+', set firewalld's StrictForwardPorts to no, and restart an app of each project"
                 .to_owned()
         });
         let of_peers = || self.peer_problem.lock().clone();

@@ -1,4 +1,4 @@
-//! The chains of the firewall's table that concern projects.
+//! The chains of the firewall's table that concern projects and VIPs.
 //!
 //! A container reaches other hosts with the address of its own host, which their private ports accept. So the host of
 //! the container has to keep it from the private ports of other projects.
@@ -14,6 +14,7 @@ use super::barriers::Barriers;
 use super::direct_routes::{DirectRoute, DirectRoutes, Target, TcpPath};
 use platformd_base::env::bridges::PROJECT_BRIDGE_PREFIX;
 use platformd_core::domain::PROJECT_ADDRESSES;
+use platformd_core::domain::dcos::VIP_ADDRESSES;
 use platformd_core::protocol::{ProjectTask, RESOLVER_PORT};
 
 /// Packets are redirected to this port of the gateway in order to be refused. Older kernels cannot refuse them before routing,
@@ -52,6 +53,8 @@ pub struct ProjectRules {
     pub direct: Option<DirectRoutes>,
     /// By bridge. `None` keeps those that the table has, because the agent does not know the apps yet.
     pub barriers: Option<BTreeMap<String, Barriers>>,
+    /// Rules that translate the addresses of VIPs.
+    pub vips: Vec<String>,
 }
 
 /// The rules for direct routes, by chain.
@@ -95,7 +98,10 @@ impl ClosedPorts {
 
 impl ProjectRules {
     pub(super) fn is_empty(&self) -> bool {
-        self.bridges.is_empty() && self.closed == ClosedPorts::default() && !self.keeps_closed
+        self.bridges.is_empty()
+            && self.closed == ClosedPorts::default()
+            && !self.keeps_closed
+            && self.vips.is_empty()
     }
 
     /// Commands for `nft -f`. `table` includes the family.
@@ -135,6 +141,18 @@ impl ProjectRules {
         chain("project_bridges", "type filter hook forward priority -10", forward);
         if !self.keeps_closed {
             chain("project_ports", "type filter hook prerouting priority -140", self.isolation());
+            let others =
+                Vec::from_iter(self.vips.first().map(|_| format!("ip daddr {VIP_ADDRESSES} reject")));
+            for (name, translation, filter) in
+                [("vips", "prerouting", "forward"), ("host_vips", "output", "output")]
+            {
+                chain(name, &format!("type nat hook {translation} priority -110"), self.vips.clone());
+                chain(
+                    &format!("{name}_refused"),
+                    &format!("type filter hook {filter} priority -10"),
+                    others.clone(),
+                );
+            }
         }
         if let Some(barriers) = &self.barriers {
             let rules = barriers.iter().flat_map(|(bridge, it)| it.rules(bridge, &self.machines)).collect();

@@ -87,6 +87,11 @@ impl RouteTable {
         Some(all)
     }
 
+    /// Those with a VIP, unless another program has their port.
+    pub(super) fn served_vips(&self) -> impl Iterator<Item = &ServiceRoutes> {
+        self.services.values().filter(|it| !it.exposure.vips.is_empty() && !self.is_withheld(it.service_port))
+    }
+
     pub(super) fn project_apps(&self) -> Vec<ProjectApp> {
         self.projects.apps.values().cloned().collect()
     }

@@ -220,7 +220,8 @@ impl Task {
 
     /// `None` without health checks, without a result yet, or if the results are out of date.
     pub(crate) fn is_healthy(&self) -> Option<bool> {
-        let results = self.health_check_results.iter().filter(|_| self.state() != "unreachable");
+        let results =
+            self.health_check_results.iter().filter(|_| self.is_live() && self.state() != "unreachable");
         results.map(|result| result.alive).reduce(|all, next| all && next)
     }
 }

@@ -378,6 +378,12 @@ fn needed_settings(spec: &RunSpec) -> Vec<String> {
             notes.push(format!("needs agents with --allow {}", allowed.join(",")));
         }
     }
+    let groups: BTreeSet<&str> = spec.ports().filter_map(|port| spec.marathon_lb_group(port.index)).collect();
+    notes.extend(
+        groups
+            .iter()
+            .map(|it| format!("has service ports that open only on agents with --ingress-group {it}")),
+    );
     if !spec.secrets.is_empty() {
         let files: BTreeSet<&str> = spec.secrets.values().map(String::as_str).collect();
         let files: Vec<&str> = files.into_iter().collect();

@@ -29,20 +29,20 @@ impl ProjectSupport {
 impl AppId {
     /// The address at which the containers of its project reach the app. Clients keep it, so it must never change.
     pub fn project_address(&self) -> Ipv4Addr {
-        hashed_address(self.as_str())
+        hashed_address(self.as_str(), PROJECT_ADDRESSES)
     }
 }
 
 impl InstanceId {
     /// The address at which the containers of its project on other hosts reach the instance.
     pub fn project_address(&self) -> Ipv4Addr {
-        hashed_address(self.as_str())
+        hashed_address(self.as_str(), PROJECT_ADDRESSES)
     }
 }
 
-fn hashed_address(id: &str) -> Ipv4Addr {
+pub(super) fn hashed_address(id: &str, range: Ipv4Net) -> Ipv4Addr {
     let [a, b, c, d, e, f, g, h] = fingerprint(id).to_be_bytes();
-    PROJECT_ADDRESSES.network() | (Ipv4Addr::new(a ^ e, b ^ f, c ^ g, d ^ h) & PROJECT_ADDRESSES.hostmask())
+    range.network() | (Ipv4Addr::new(a ^ e, b ^ f, c ^ g, d ^ h) & range.hostmask())
 }
 
 impl RunSpec {

@@ -8,6 +8,7 @@ pub(super) fn with_labels(exposure: Exposure, spec: &RunSpec, port: &RoutedPort)
     Exposure {
         protection: spec.protection(port.index).map(Box::new),
         is_sticky: port.mode.has_requests() && spec.is_sticky_port(port.index),
+        vips: spec.ports().nth(port.index).map(|it| spec.vips(&it)).unwrap_or_default(),
         response_timeout: spec.response_timeout(port.index),
         keeps_plain_http: spec.keeps_plain_http(port.index),
         request_logging: spec.request_logging(),

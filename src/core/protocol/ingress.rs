@@ -43,6 +43,8 @@ pub struct Exposure {
     /// Applies to the service port and to all `hosts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<Box<Protection>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub vips: Vec<crate::domain::dcos::Vip>,
     /// A cookie keeps each client with one instance.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_sticky: bool,

@@ -253,6 +253,9 @@ enum PublicName {
     Service(String),
     /// As in mesos-dns.
     ReversedPath(String),
+    Vip(String),
+    /// Two names may have the same one.
+    VipAddress(String),
     /// A host of marathon-lb, Traefik or fabio.
     Host(String),
     /// A router, service or middleware of Traefik, which merges those with the same name.
@@ -277,7 +280,10 @@ fn public_names(app: &AppId, spec: &RunSpec) -> BTreeSet<PublicName> {
     let hosts = hosts.map(|host| PublicName::Host(host.trim().to_ascii_lowercase()));
     let names =
         services.into_iter().map(|service| PublicName::Service(service.name)).chain(hosts).chain(tags);
-    names.chain(app.reversed_label().map(PublicName::ReversedPath)).collect()
+    let vips = spec.ports().flat_map(|port| spec.vips(&port));
+    let vips =
+        vips.flat_map(|vip| [PublicName::VipAddress(vip.address().to_string()), PublicName::Vip(vip.name)]);
+    names.chain(vips).chain(app.reversed_label().map(PublicName::ReversedPath)).collect()
 }
 
 /// `VHOST` for `HAPROXY_0_VHOST`. `None` unless marathon-lb reads the label.
@@ -374,6 +380,14 @@ impl<'a> DefinitionCheck<'a> {
                 return Some(Violation::new("/labels", message));
             }
             PublicName::Service(text) => ("/labels", "service name", text),
+            // The slashes of a path are not a part of the name.
+            PublicName::Vip(text) if text.replace('-', "").starts_with(&prefix.replace('-', "")) => {
+                return None;
+            }
+            PublicName::Vip(text) => {
+                return Some(Violation::new("/labels", format!("the VIP '{text}' must start with {scope}")));
+            }
+            PublicName::VipAddress(text) => ("/labels", "VIP with the address", text),
             PublicName::ReversedPath(text) => ("/id", "DNS name", text),
             PublicName::Host(text) if self.state.is_reserved_host(text) => return Some(reserved_host(text)),
             PublicName::Host(text) => ("/labels", "host name", text),

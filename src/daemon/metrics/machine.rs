@@ -12,7 +12,11 @@ pub(in crate::daemon) fn source(latest: watch::Receiver<Option<Arc<MachineUsage>
         let Some(usage) = latest.borrow().clone() else { return };
         samples.set_count(&metrics::MACHINE_MEMORY, &["used"], usage.memory.used);
         samples.set_count(&metrics::MACHINE_MEMORY, &["free"], usage.memory.free);
-        for directory in &usage.directories {
+        // Docker can have two, of which the fuller one counts.
+        let mut directories = Vec::from_iter(&usage.directories);
+        directories.sort_by_key(|it| (it.kind, std::cmp::Reverse(it.bytes.percent())));
+        directories.dedup_by_key(|it| it.kind);
+        for directory in directories {
             for (metric, capacity) in
                 [(&metrics::DISK_SPACE, directory.bytes), (&metrics::DISK_INODES, directory.inodes)]
             {

@@ -41,7 +41,13 @@ impl ProjectRoutes {
             let (name, suffix) = name.rsplit_once('.')?;
             without_project(suffix).filter(|_| suffix.contains('_')).and_then(|_| find(name))
         };
-        match find(name).or_else(in_network) {
+        // Without a search domain, some programs append what follows the dot in their own host name.
+        let in_own_domain = || {
+            let (name, domain) = name.rsplit_once('.')?;
+            let (task, _) = self.tasks.iter().find(|(_, address)| client == **address)?;
+            (task.parts()?.0.short() == domain).then(|| find(name))?
+        };
+        match find(name).or_else(in_network).or_else(in_own_domain) {
             // An engine that forwards queries from the host hides the client for good.
             Some(ProjectName::Provisional(found)) if client == network.network.gateway => {
                 ProjectName::Found(found)

@@ -25,6 +25,7 @@ use super::upstream::{CONNECT_TIMEOUT, OpenRequest, Upstream};
 use super::workers::{KEEPALIVE_TIME, Shared, Workers};
 use crate::dns::{ProjectName, ProjectNetworks};
 use platformd_base::transport::Io;
+use platformd_core::domain::dcos::{VIP_DOMAIN, Vip};
 use platformd_core::domain::{AppId, PROJECT_ADDRESSES, TaskId};
 use platformd_core::protocol::{ContainerNetwork, ProjectApp};
 
@@ -50,6 +51,8 @@ pub struct ProjectRoutes {
     /// The containers of this host.
     pub tasks: BTreeMap<TaskId, Ipv4Addr>,
     pub keys: Arc<PeerKeyring>,
+    /// By service port. All containers know their names.
+    pub vips: BTreeMap<u16, Vec<Vip>>,
 }
 
 pub struct RoutedApp {
@@ -190,7 +193,14 @@ impl Projects {
 
 impl ProjectNetworks for Projects {
     fn look_up(&self, network: ContainerNetwork, client: IpAddr, name: &str) -> ProjectName {
-        self.read().look_up(network, client, name)
+        let routes = self.read();
+        match (routes.look_up(network, client, name), name.strip_suffix(VIP_DOMAIN)) {
+            (ProjectName::Other, Some(name)) => {
+                let vip = routes.vips.values().flatten().find(|vip| vip.name == name);
+                vip.map_or(ProjectName::Other, |vip| ProjectName::Found(vec![vip.address()]))
+            }
+            (found, _) => found,
+        }
     }
 
     fn intercept(self: Arc<Self>, network: ContainerNetwork, stream: TcpStream) -> Option<TcpStream> {

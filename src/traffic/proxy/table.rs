@@ -208,6 +208,10 @@ impl RoutingTable {
 
     async fn update(&mut self, routes: ServiceRoutes) {
         let port = routes.service_port;
+        match routes.exposure.vips.as_slice() {
+            [] => self.projects.write().vips.remove(&port),
+            vips => self.projects.write().vips.insert(port, vips.to_vec()),
+        };
         let mut previous = self.ports.remove(&port);
         let mut known = previous.as_mut().map(|port| std::mem::take(&mut port.upstreams)).unwrap_or_default();
         let mut upstreams = BTreeMap::new();
@@ -255,6 +259,7 @@ impl RoutingTable {
     }
 
     async fn remove(&mut self, port: u16) {
+        self.projects.write().vips.remove(&port);
         let Some(mut port) = self.ports.remove(&port) else { return };
         port.service.closed.cancel();
         port.close_listeners().await;

@@ -68,7 +68,7 @@ fn with_mappings(
     let is_project = networks.iter().any(|network| matches!(network, Network::Project { .. }));
     let default = || if is_project { Vec::new() } else { vec![container::default_mapping()] };
     let mut mappings = mappings.or(discovered).unwrap_or_else(default);
-    if is_project || networks.contains(&Network::Bridge) {
+    if is_project || networks.iter().any(|it| *it == Network::Bridge || it.is_dcos()) {
         for mapping in &mut mappings {
             mapping.host_port.get_or_insert(0);
         }

@@ -93,16 +93,27 @@ async fn warns_once_about_a_dependency_or_an_affinity_that_names_nothing() {
     let near = json!({"placement": {"affinity": [{"app": "/shop/cach", "weight": 10}]}});
     let text = put(&api, "shop/api", near).await;
     assert!(text.contains("affinity to /shop/cach") && !text.contains("databse"), "{text}");
+    api.agent("a1");
+    let unlike = json!({"cmd": "x", "constraints": [["rakc", "UNLIKE", "r1"], ["hostname", "UNLIKE", "a2"]]});
+    let text = put(&api, "picky", unlike).await;
+    assert!(text.contains("attribute rakc") && !text.contains("attribute hostname"), "{text}");
 }
 
 #[tokio::test]
 async fn names_what_differs_from_dcos() {
-    let mapping = json!({"containerPort": 80, "labels": {"VIP_0": "/orders:8080"}});
+    let mapping = json!({"containerPort": 80, "labels": {"VIP_0": "/orders:8080", "VIP_1": "10.0.0.1:80"}});
     let container = json!({"docker": {"image": "web:1"}, "portMappings": [mapping]});
     let app = json!({"networks": [{"mode": "container", "name": "dcos"}], "container": container});
-    let text = put(&api(), "orders", app).await;
+    let api = api();
+    let text = put(&api, "orders", app).await;
+    let routes = RoutingTable::of(&api.state());
+    assert_eq!(
+        json!(routes.services().next().unwrap().exposure.vips),
+        json!([{"name": "orders", "port": 8080}])
+    );
+    assert!(!text.contains("VIP /orders"), "{text}");
     assert!(
-        text.contains("VIP /orders:8080 of /orders is not served") && text.contains("Docker's bridge"),
+        text.contains("VIP 10.0.0.1:80 of /orders is not served") && text.contains("Docker's bridge"),
         "{text}"
     );
 }

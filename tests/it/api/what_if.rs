@@ -63,6 +63,21 @@ async fn what_if_explains_pending_instances_until_agents_are_added() {
 }
 
 #[tokio::test]
+async fn what_if_keeps_a_deletion_beside_changes_that_do_not_fit() {
+    let api = api().await;
+    api.app("/old", 1).await;
+    api.run("/old", "a2");
+    for (id, cpus) in [("/new", 1), ("/zoo", 1), ("/zoo", 3), ("/zoo", 9)] {
+        let put = json!({"id": id, "cmd": "x", "cpus": cpus, "mem": 64});
+        let answer = what_if(&api, json!({"put": [put], "scale": {"/web": 3000}, "delete": ["/old"]})).await;
+        let app = |id: &str| answer["apps"].as_array().unwrap().iter().find(|it| it["app"] == id).cloned();
+        let (old, web) = (app("/old").unwrap_or_default(), app("/web").unwrap_or_default());
+        assert_eq!((&old["desired"], &old["runningAfter"]), (&json!(0), &json!(0)), "{answer}");
+        assert_eq!((&web["desired"], &answer["allPlaced"]), (&json!(3000), &json!(false)), "{answer}");
+    }
+}
+
+#[tokio::test]
 async fn what_if_simulates_scaling_and_deletion() {
     let api = api().await;
     let stopped =

@@ -26,12 +26,16 @@ const INIT_PROGRAMS: [&str; 5] =
 /// hard limit of systemd.
 const FEW_FILES_VERSION: u32 = 29;
 const OPEN_FILES: (i64, i64) = (65_536, 524_288);
+/// The engine's API does not tell its default limits.
+const ENGINE_SETTINGS: &str = "/etc/docker/daemon.json";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EngineInfo {
     major_version: u32,
     log_driver: String,
     cpus: Option<i64>,
+    /// Whether the engine's `default-ulimits` give more open files than [`OPEN_FILES`].
+    has_many_files: bool,
     /// Whether the engine runs without root. Its networks are then hidden from the host.
     pub(super) is_rootless: bool,
     /// Whether users in containers have other ids on the host.
@@ -51,6 +55,7 @@ impl From<SystemInfo> for EngineInfo {
             major_version: info.server_version.and_then(|it| it.split('.').next()?.parse().ok()).unwrap_or(0),
             log_driver: info.logging_driver.unwrap_or_default(),
             cpus: info.ncpu.filter(|cpus| *cpus > 0),
+            has_many_files: false,
             is_rootless: has("name=rootless"),
             maps_users: has("name=rootless") || has("name=userns"),
             root_dir: info.docker_root_dir.map(PathBuf::from),
@@ -69,6 +74,8 @@ impl DockerDriver {
                 return Ok(info.clone());
             }
             let info = EngineInfo::from(self.engine.docker()?.info().await?);
+            let settings = platformd_base::env::blocking(|| std::fs::read(ENGINE_SETTINGS)).await;
+            let info = EngineInfo { has_many_files: gives_many_files(&settings.unwrap_or_default()), ..info };
             *cached = Some((Instant::now(), info.clone()));
             Ok::<_, CallError>(info)
         };
@@ -115,10 +122,20 @@ fn adapt(body: &mut ContainerCreateBody, engine: &EngineInfo, image: &ImageConfi
     raise_open_files(host, engine);
 }
 
+fn gives_many_files(settings: &[u8]) -> bool {
+    let settings: serde_json::Value = serde_json::from_slice(settings).unwrap_or_default();
+    let limit = settings.pointer("/default-ulimits/nofile").and_then(|it| it.get("Soft").or(it.get("soft")));
+    limit.and_then(serde_json::Value::as_i64).is_some_and(|soft| soft >= OPEN_FILES.0)
+}
+
 /// An engine without root may not raise a hard limit.
 fn raise_open_files(host: &mut HostConfig, engine: &EngineInfo) {
     let is_chosen = host.ulimits.iter().flatten().any(|limit| limit.name.as_deref() == Some("nofile"));
-    if engine.major_version >= FEW_FILES_VERSION && !engine.is_rootless && !is_chosen {
+    if engine.major_version >= FEW_FILES_VERSION
+        && !engine.is_rootless
+        && !engine.has_many_files
+        && !is_chosen
+    {
         let (name, (soft, hard)) = (Some("nofile".to_owned()), OPEN_FILES);
         host.ulimits.get_or_insert_default().push(ResourcesUlimits {
             name,
@@ -149,6 +166,22 @@ fn rotate_logs(host: &mut HostConfig, engine: &EngineInfo) {
 mod tests {
     use super::super::parameters;
     use super::*;
+
+    #[test]
+    fn leaves_a_higher_limit_of_open_files_to_the_engine() {
+        let settings = |soft: u32| format!(r#"{{"default-ulimits": {{"nofile": {{"Soft": {soft}}}}}}}"#);
+        for (settings, is_raised) in
+            [(settings(1_048_576), false), (settings(2_048), true), (String::new(), true)]
+        {
+            let has_many_files = gives_many_files(settings.as_bytes());
+            let mut host = HostConfig::default();
+            raise_open_files(
+                &mut host,
+                &EngineInfo { major_version: 29, has_many_files, ..EngineInfo::default() },
+            );
+            assert_eq!(host.ulimits.is_some(), is_raised, "{settings}");
+        }
+    }
 
     fn adapted(log_driver: &str, given: &[(&str, &str)], entrypoint: &str) -> HostConfig {
         let (mut body, mut host) = (ContainerCreateBody::default(), HostConfig::default());

@@ -96,6 +96,25 @@ impl Engine {
         Ok(containers.into_iter().filter_map(|container| container.image_id).collect())
     }
 
+    /// The digest that the tag names now, if the engine has that image. A pull finds this out with a request that Docker Hub
+    /// does not count, unlike [`Self::find_in_registry`]. It is given up at the first layer.
+    pub(super) async fn digest_if_cached(
+        &self,
+        image: &str,
+        credentials: Option<DockerCredentials>,
+    ) -> Option<String> {
+        let mut messages = self.pull(image, credentials).ok()?;
+        let find = async {
+            loop {
+                let status = messages.next().await?.ok()?.status?;
+                if !status.starts_with("Pulling from") {
+                    return status.strip_prefix("Digest: ").map(str::to_owned);
+                }
+            }
+        };
+        tokio::time::timeout(QUERY_TIMEOUT, find).await.ok()?
+    }
+
     /// Succeeds if the registry has the image, and returns its digest.
     pub(super) async fn find_in_registry(
         &self,
@@ -117,9 +136,33 @@ impl Engine {
         }
     }
 
-    /// The directory in which the engine stores images and containers.
-    pub(super) async fn root_dir(&self) -> Option<PathBuf> {
+    /// The engine's own directory, and last the one in which it stores images.
+    pub(super) async fn root_dirs(&self) -> Option<Vec<PathBuf>> {
         let info = within(QUERY_TIMEOUT, self.docker().ok()?.info()).await.ok()?;
-        info.docker_root_dir.map(PathBuf::from)
+        let own = PathBuf::from(info.docker_root_dir?);
+        let uses_containerd = info
+            .driver_status
+            .iter()
+            .flatten()
+            .flatten()
+            .any(|it| it.starts_with("io.containerd.snapshotter"));
+        let store = match info.containerd.and_then(|it| it.address).filter(|_| uses_containerd) {
+            Some(socket) => containerd_dir(&socket).await.filter(|dir| !dir.starts_with(&own)),
+            None => None,
+        };
+        Some([own].into_iter().chain(store).collect())
     }
+}
+
+/// No call of the engine tells it, but containerd keeps its database open, in a directory below it.
+async fn containerd_dir(socket: &str) -> Option<PathBuf> {
+    let pid = tokio::net::UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    let find = move || {
+        let mut files = std::fs::read_dir(format!("/proc/{pid}/fd"))
+            .ok()?
+            .filter_map(|it| it.ok()?.path().read_link().ok());
+        let database = files.find(|file| file.ends_with("io.containerd.metadata.v1.bolt/meta.db"))?;
+        Some(database.parent()?.parent()?.to_owned())
+    };
+    platformd_base::env::blocking(find).await
 }

@@ -38,7 +38,7 @@ pub(super) struct Images {
     pulled: Arc<PulledImages>,
     docker_config: Option<PathBuf>,
     gc_percent: u8,
-    root_dir: OnceLock<PathBuf>,
+    root_dirs: OnceLock<Vec<PathBuf>>,
     listed_at: Mutex<Option<Instant>>,
     /// When the deletion of each image failed.
     failed_at: Mutex<BTreeMap<String, Instant>>,
@@ -65,7 +65,7 @@ impl Images {
             pulled,
             docker_config: settings.docker_config.clone(),
             gc_percent: settings.image_gc_percent,
-            root_dir: OnceLock::new(),
+            root_dirs: OnceLock::new(),
             listed_at: Mutex::default(),
             failed_at: Mutex::default(),
             collection: Semaphore::new(1),
@@ -76,16 +76,16 @@ impl Images {
         *self.listed_at.lock() = None;
     }
 
-    /// `None` if the engine's directory is not visible, as when the engine runs in a virtual machine.
-    async fn disk(&self) -> Option<Disk> {
-        let root_dir = self.root_dir().await?;
-        env::blocking(move || {
+    /// The one with the images comes last. Leaves out what is not visible, as when the engine runs in a virtual machine.
+    async fn disks(&self) -> Vec<Disk> {
+        let dirs = self.root_dirs().await;
+        let disk = |root_dir: PathBuf| {
             let stat = rustix::fs::statvfs(&root_dir).ok().filter(|stat| stat.f_blocks > 0)?;
             let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
             let used_bytes = bytes(stat.f_blocks.saturating_sub(stat.f_bfree));
             Some(Disk { root_dir, used_bytes, free_bytes: bytes(stat.f_bavail) })
-        })
-        .await
+        };
+        env::blocking(move || dirs.into_iter().filter_map(disk).collect()).await
     }
 
     /// Computes the percentage like `df`. Disk pressure counts too, since it begins earlier on a small disk.
@@ -95,7 +95,7 @@ impl Images {
             used * 100 >= (used + free) * u128::from(self.gc_percent)
                 || disk.free_bytes < ENGINE_FREE_BYTES_MIN
         };
-        self.gc_percent < 100 && self.disk().await.is_some_and(is_full)
+        self.gc_percent < 100 && self.disks().await.pop().is_some_and(is_full)
     }
 
     async fn find_unused(&self) -> Result<Vec<UnusedImage>, CallError> {
@@ -226,13 +226,22 @@ impl Images {
             registry_digest: None,
         };
         if query.resolve {
-            let mut pulled = self.pulled.get(&image.id.unwrap_or_default()).await.unwrap_or_default();
+            let pulled = self.pulled.get(&image.id.unwrap_or_default()).await;
+            let (was_pulled, mut pulled) = (pulled.is_some(), pulled.unwrap_or_default());
             pulled.pull_secret =
                 query.pull_secret.into_iter().chain(pulled.pull_secret).find(|file| file.exists());
             let mut outcome = Ok(None);
             for credentials in self.credentials(name.registry(), pulled).await {
-                outcome =
-                    self.engine.find_in_registry(&query.name, credentials.login().await.credentials).await;
+                let login = credentials.login().await.credentials;
+                let unchanged = if was_pulled {
+                    self.engine.digest_if_cached(&query.name, login.clone()).await
+                } else {
+                    None
+                };
+                outcome = match unchanged {
+                    None => self.engine.find_in_registry(&query.name, login).await,
+                    digest => Ok(digest),
+                };
                 if outcome.is_ok() {
                     break;
                 }
@@ -247,12 +256,14 @@ impl Images {
 }
 
 impl ImageStore for Images {
-    fn root_dir(&self) -> BoxFuture<'_, Option<PathBuf>> {
+    fn root_dirs(&self) -> BoxFuture<'_, Vec<PathBuf>> {
         Box::pin(async {
-            if self.root_dir.get().is_none() {
-                let _set_by_other_call = self.root_dir.set(self.engine.root_dir().await?);
+            if self.root_dirs.get().is_none()
+                && let Some(dirs) = self.engine.root_dirs().await
+            {
+                let _set_by_other_call = self.root_dirs.set(dirs);
             }
-            self.root_dir.get().cloned()
+            self.root_dirs.get().cloned().unwrap_or_default()
         })
     }
 
@@ -297,7 +308,7 @@ impl ImageStore for Images {
 
     fn check_disk(&self) -> BoxFuture<'_, Option<String>> {
         async move {
-            let disk = self.disk().await.filter(|disk| disk.free_bytes < ENGINE_FREE_BYTES_MIN)?;
+            let disk = self.disks().await.into_iter().find(|disk| disk.free_bytes < ENGINE_FREE_BYTES_MIN)?;
             // Omits the exact amount, since every change of this text is recorded in the cluster state.
             let (mib, path) = (ENGINE_FREE_BYTES_MIN >> 20, disk.root_dir.display());
             Some(format!("disk pressure: less than {mib} MiB free on Docker's disk at {path}"))

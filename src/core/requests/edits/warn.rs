@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Warnings;
-use crate::domain::{AppId, AppVersion, RunSpec, VolumeStatus};
+use crate::domain::{AppId, AppVersion, Constraint, Operator, RunSpec, VolumeStatus};
 use crate::planner::replaces_instances;
 use crate::requests::groups::Edits;
 use crate::requests::rollbacks;
@@ -38,6 +38,17 @@ fn unknown_names(state: &ClusterState, changes: &[AppChange]) -> Warnings {
                 app.clone(),
                 format!("the {what} {id} of {app} has no effect until it exists; check its name"),
             ));
+        }
+        let is_new =
+            |it: &&Constraint| state.current(app).is_none_or(|old| !old.spec.constraints.contains(*it));
+        let is_unknown = |it: &&Constraint| {
+            !state.agents.is_empty()
+                && state.agents.values().all(|row| it.attribute_value_of(&row.info).is_none())
+        };
+        // The other operators leave the instances pending, with their reason.
+        let excluding = spec.constraints.iter().filter(|it| it.operator == Operator::Unlike);
+        for Constraint { field, .. } in excluding.filter(is_new).filter(is_unknown) {
+            warnings.push((app.clone(), format!("the constraint UNLIKE of {app} has no effect until an agent has the attribute {field:.100}; check its name")));
         }
     }
     warnings
