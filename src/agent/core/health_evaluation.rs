@@ -82,8 +82,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::core::core_tests::a_launch;
-    use platformd_core::domain::{HealthProtocol, PodContainer};
+    use platformd_core::domain::HealthProtocol;
 
     fn a_check(protocol: HealthProtocol, max_consecutive_failures: u32, grace: u64) -> HealthCheck {
         HealthCheck {

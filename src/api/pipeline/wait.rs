@@ -87,11 +87,7 @@ impl Wait {
 
     /// Returns `started` itself after a success, or if it has started no deployment.
     pub(super) async fn for_result(self, context: &Context, started: Response) -> Response {
-        let text = |name| started.headers().get(name).and_then(|value| value.to_str().ok());
-        let index = text(INDEX).and_then(|index| index.parse::<u64>().ok());
-        let Some((own, index)) = text(DEPLOYMENT).zip(index) else { return started };
-        let unfinished = text(UNFINISHED).into_iter().flat_map(|ids| ids.split(','));
-        let ids: Vec<DeploymentId> = unfinished.chain([own]).map(DeploymentId::new).collect();
+        let Some((ids, index)) = deployments_of(&started) else { return started };
         let deadline = Instant::now() + self.limit;
         for id in &ids {
             let waiting = self.shutdown.run_until_cancelled(timeout_at(deadline, end_of(context, id, index)));
@@ -126,6 +122,13 @@ impl Wait {
         }
         started
     }
+}
+
+/// Those that the request waits for, and the log index at which the last one has started.
+fn deployments_of(started: &Response) -> Option<(Vec<DeploymentId>, u64)> {
+    let text = |name| started.headers().get(name)?.to_str().ok();
+    let unfinished = text(UNFINISHED).into_iter().flat_map(|ids| ids.split(','));
+    Some((unfinished.chain([text(DEPLOYMENT)?]).map(DeploymentId::new).collect(), text(INDEX)?.parse().ok()?))
 }
 
 fn describe(state: &ClusterState, id: &DeploymentId, failure: &Failure) -> ApiError {
