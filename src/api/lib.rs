@@ -26,6 +26,7 @@ mod mesos;
 mod openapi;
 mod ops;
 mod pipeline;
+mod progress;
 mod route;
 mod router;
 mod server;

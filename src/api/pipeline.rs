@@ -153,7 +153,9 @@ fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
     else {
         return Ok(());
     };
-    let known = if route.query.is_empty() { "none".to_owned() } else { route.query.join(", ") };
+    let waits = ["wait", "waitSeconds"].into_iter().filter(|name| route.has_wait_parameter(name));
+    let known = Vec::from_iter(route.query.iter().copied().chain(waits));
+    let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
     let message = format!("unknown query parameter '{name}'; expected: {known}");
     Err(ApiError::new(StatusCode::BAD_REQUEST, message))
 }

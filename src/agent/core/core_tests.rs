@@ -590,12 +590,3 @@ fn stops_tasks_and_ignores_assignments_during_shutdown() {
     let run = agent.run(a_launch("b"));
     agent.check(run, &[]);
 }
-
-#[test]
-fn rejects_task_ids_unsafe_as_file_names() {
-    for bad in ["../x", "", ".hidden", "a/b", "a b"] {
-        let mut agent = TestAgent::new();
-        let run = agent.run(a_launch(bad));
-        agent.check(run, &["warn"]);
-    }
-}

@@ -81,7 +81,10 @@ fn respond_with_deployment(context: &Context, id: &str) -> Result<Response, ApiE
 
 fn running(context: &Context, state: &ClusterState, row: &DeploymentRow, now: Timestamp) -> Deployment {
     let mut deployment = Deployment::running(state, row, now);
-    deployment.apps.iter_mut().for_each(|app| super::error_rates::add_version_errors(context, state, app));
+    deployment
+        .apps
+        .iter_mut()
+        .for_each(|app| crate::progress::error_rates::add_version_errors(context, state, app));
     deployment
 }
 

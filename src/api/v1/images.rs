@@ -10,11 +10,12 @@ use super::{agent_client, read_for_optional_app};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
+use crate::progress::awaited_pulls;
 use crate::route::Resource;
 use platformd_base::env::blocking;
-use platformd_core::api_types::images::{ImageList, Pull, VersionImage};
+use platformd_core::api_types::images::{ImageList, VersionImage};
 use platformd_core::domain::image::ImageDetails;
-use platformd_core::domain::{AppId, AppVersion, PullProgress, SpecVersion, TaskState};
+use platformd_core::domain::{AppId, AppVersion, SpecVersion};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
 const DETAILS_BYTES_MAX: usize = 64 << 10;
@@ -86,22 +87,4 @@ fn images(state: &ClusterState, at: SpecVersion, version: &AppVersion) -> Vec<Ve
         VersionImage { app, version: at.to_string(), image, digest, is_pinned }
     });
     images.collect()
-}
-
-/// The pulls for which tasks of `app`, or of any app, wait.
-pub(super) fn awaited_pulls(state: &ClusterState, pulls: &[PullProgress], app: Option<&AppId>) -> Vec<Pull> {
-    let pull = |pull: &PullProgress| {
-        let (row, task) = state.task(&pull.task)?;
-        let is_awaited = task.status.state < TaskState::Running || state.awaited_pull(row).is_some();
-        (is_awaited && app.is_none_or(|app| *app == row.app)).then(|| Pull {
-            app: row.app.to_string(),
-            task: pull.task.to_string(),
-            hostname: task.hostname.clone(),
-            image: pull.image.clone(),
-            downloaded_bytes: pull.downloaded_bytes,
-            total_bytes: pull.total_bytes,
-            extracted_bytes: pull.extracted_bytes,
-        })
-    };
-    pulls.iter().filter_map(pull).collect()
 }

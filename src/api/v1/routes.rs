@@ -11,8 +11,8 @@ use crate::route::{
     BYTES, Dialect, DialectRules, FLAG, NUMBER, Route, STRING, TEXT, Wildcard, by_suffix, route,
 };
 use crate::v1::{
-    apps, authority, certificates, frameworks, join, progress, projects, prometheus, quotas, recoveries,
-    secrets, settings, volume_backups, volume_moves, volumes,
+    apps, authority, certificates, frameworks, join, projects, prometheus, quotas, recoveries, secrets,
+    settings, volume_backups, volume_moves, volumes,
 };
 use platformd_core::api_types::volumes::TAR;
 
@@ -300,7 +300,7 @@ pub(crate) fn all() -> Vec<Route> {
             .body("ReplaceRequest")
             .ok("Message"),
         route("GET /v1/offers", View, super::offers, "List free resources").query("stale").ok("Offers"),
-        route("POST /v1/progress", View, progress::wait, "Wait for changes of apps to take effect")
+        route("POST /v1/progress", View, crate::progress::wait, "Wait for changes of apps to take effect")
             .scoped(Filtered)
             .body("ProgressRequest")
             .ok("Progress")

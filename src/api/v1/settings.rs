@@ -108,10 +108,12 @@ fn info(context: &Context, state: &ClusterState, setting: Setting) -> SettingInf
     masters.retain(|it| {
         it.report.as_ref().is_some_and(|report| report.own_settings.contains_key(setting.name()))
     });
+    let is_closed =
+        setting == Setting::TrustedNetworks && state.setting(Setting::AssignedPorts) == Some("closed");
     SettingInfo {
         name: setting.name().to_owned(),
         value: row.map(|row| row.text.clone()),
-        default: setting.default_text().to_owned(),
+        default: if is_closed { "none" } else { setting.default_text() }.to_owned(),
         changed_at: row.map(|row| row.changed_at.to_string()),
         changed_by: row.and_then(|row| row.changed_by.as_deref()).map(str::to_owned),
         overridden_on: masters.into_iter().map(|it| it.master.http).collect(),

@@ -41,7 +41,7 @@ fn check_networks(spec: &RunSpec, found: &mut Vec<Violation>) {
         found
             .push(Violation::new("/networks", "uses the network of the host; use the mode container/bridge"));
     }
-    if spec.networks.iter().any(|network| matches!(network, Network::Named { .. })) {
+    if spec.networks.iter().any(|network| matches!(network, Network::Named { .. }) && !network.is_dcos()) {
         found.push(Violation::new("/networks", "joins a named network; use the mode container/bridge"));
     }
 }

@@ -104,7 +104,8 @@ impl Setting {
             Self::BackupKeep => "48",
             Self::ImageStoreSize => "10G",
             Self::AssignedPorts => "closed if trusted-networks is set",
-            Self::TrustedNetworks | Self::TrustedProxies | Self::ReservedHosts => "none",
+            Self::TrustedNetworks => "all ports are open",
+            Self::TrustedProxies | Self::ReservedHosts => "none",
         }
     }
 

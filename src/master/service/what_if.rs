@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{ClusterService, Definitions, ServiceError, find_agent};
+use super::{ClusterService, Definitions, Edit, ServiceError, find_agent};
 use platformd_base::env;
 use platformd_base::store::View;
 use platformd_core::domain::agent_limits::attributes_error;
 use platformd_core::domain::{
-    AgentId, AgentInfo, Attributes, Incarnation, PortRanges, Reserved, Resources, SpecVersion, Timestamp,
+    AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources, Timestamp,
     Violation,
 };
 use platformd_core::planner::next_version;
 use platformd_core::requests::simulated_deployment;
 use platformd_core::scheduler::IneligibleAgents;
-use platformd_core::state::{ClusterState, Command};
+use platformd_core::state::{ClusterState, Command, StartDeployment};
 use platformd_core::what_if::{Outcome, ResilienceReport, Simulation, resilience_report};
 
 /// Maximum number of concurrent simulations; each may keep a core busy.
@@ -67,11 +67,10 @@ impl ClusterService {
         scenario: WhatIf,
         ineligible_agents: IneligibleAgents,
     ) -> Result<Outcome, ServiceError> {
-        let version = next_version(&view, Timestamp::from_millis(self.clock.now_millis()));
         let mut simulation = self.simulation(&view, ineligible_agents.clone());
         let service_ports = self.service_ports();
         self.simulate(move |should_continue| {
-            apply_scenario(&mut simulation, &scenario, version, service_ports)?;
+            apply_scenario(&mut simulation, &scenario, service_ports)?;
             let is_complete = simulation.run(should_continue);
             Ok(Outcome::of(&view, &ineligible_agents, &simulation, is_complete))
         })
@@ -136,7 +135,6 @@ impl ClusterService {
 fn apply_scenario(
     simulation: &mut Simulation,
     scenario: &WhatIf,
-    version: SpecVersion,
     service_ports: (u16, u16),
 ) -> Result<(), ServiceError> {
     let (state, now) = (simulation.state(), simulation.now());
@@ -156,16 +154,24 @@ fn apply_scenario(
     commands.extend(registrations(state, &scenario.add));
     simulation.exclude_agents(drained);
     simulation.record(commands);
-    if scenario.definitions.apps.is_empty() && scenario.definitions.groups.is_empty() {
-        return Ok(());
-    }
-    let start = simulated_deployment(
-        simulation.state(),
-        &scenario.definitions,
-        version,
-        service_ports,
-        scenario.force,
-    )?;
+    // As with `platformd delete`. A release would delete only once its other apps run, which they may never do.
+    let (removals, apps) =
+        scenario.definitions.apps.iter().cloned().partition(|(_, edit)| matches!(edit, Edit::Remove));
+    let deletions = Definitions { apps: removals, ..Definitions::default() };
+    let others = Definitions { apps, ..scenario.definitions.clone() };
+    let mut all = [deletions, others].into_iter().filter(|it| !it.apps.is_empty() || !it.groups.is_empty());
+    all.try_for_each(|definitions| deploy(simulation, &definitions, service_ports, scenario.force))
+}
+
+fn deploy(
+    simulation: &mut Simulation,
+    definitions: &Definitions,
+    service_ports: (u16, u16),
+    force: bool,
+) -> Result<(), ServiceError> {
+    let version = next_version(simulation.state(), simulation.now());
+    let start = simulated_deployment(simulation.state(), definitions, version, service_ports, force)?;
+    let start = StartDeployment { id: DeploymentId::new(format!("what-if-{version}")), ..start };
     let applied = simulation.record(vec![Command::StartDeployment(Box::new(start))]);
     applied.refusals.into_iter().next().map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
 }

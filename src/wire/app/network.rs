@@ -99,6 +99,11 @@ fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let labels = inner.text_map("labels").unwrap_or_default();
     if mode != "project" {
         inner.ignored_list("aliases");
+        inner.ignored_list("segments");
+        // Ignoring it would leave open what was meant to be closed.
+        if inner.flag("internal") == Some(true) {
+            inner.violation("internal", "needs the mode project");
+        }
     }
     let network = match (mode, name) {
         ("host", None) if labels.is_empty() => Some(Network::Host),

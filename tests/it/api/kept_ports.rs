@@ -84,8 +84,10 @@ async fn assigned_number_follows_the_name_or_the_container_port() {
 async fn warns_once_about_a_dependency_or_an_affinity_that_names_nothing() {
     let api = api();
     let app = |id: &str, needs: &[&str]| json!({"id": id, "cmd": "serve", "dependencies": needs});
-    let apps = [app("data/db", &[]), app("api", &["data/db", "data", "databse"])];
-    let headers = format!("{:?}", api.put("/v2/groups/shop", json!({"apps": apps})).await.headers);
+    let apps = [app("api", &["data/db", "data", "databse"])];
+    let groups = [json!({"id": "data", "apps": [app("db", &[])]})];
+    let headers =
+        format!("{:?}", api.put("/v2/groups/shop", json!({"apps": apps, "groups": groups})).await.headers);
     assert!(
         headers.matches("has no effect").count() == 1 && headers.contains("dependency /shop/databse"),
         "{headers}"

@@ -105,6 +105,7 @@ fn answers_all_requests_during_upgrade_rollback_scaling_and_drain() {
         cluster.ask(&deployment).map(|it| it.json()).filter(|it| it["status"] == "failed")
     });
     assert!(failed["reason"].as_str().unwrap().contains("failed 4 times"), "{failed}");
+    assert_eq!(http(&api, "DELETE", &deployment.replace("/v1/", "/v2/"), &[], "").unwrap().status, 200);
     let ids = |tasks: &[serde_json::Value]| tasks.iter().map(|task| task["id"].clone()).collect::<Vec<_>>();
     assert_eq!(ids(&cluster.running("/web", 4)), ids(&good));
     load.go_on();

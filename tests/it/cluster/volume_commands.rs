@@ -44,6 +44,7 @@ fn shows_retention_of_dev_and_waits_for_a_swap() {
     let logs = || crate::spawned::platformd(&["logs", "--url", api, "notes"]).output().unwrap().stdout;
     let first =
         eventually("the task writes", || volume("inUse", "id").filter(|_| logs() == b"start number 1\n"));
+    run(api, "wait notes", 0);
     run(api, "stop notes", 0);
     eventually("the volume is measured", || volume("stopped", "usedBytes"));
     let archive = dir.0.path().join("notes.tar");

@@ -213,6 +213,15 @@ async fn yaml_of_status_has_no_defaults_and_restarts_nothing() {
         for key in ["db-url", "settings.yml"] {
             master.api.send_text("PUT", &format!("/v1/kv/shop/{key}"), &[], "x").await.expect_status(200);
         }
+        for neighbour in
+            ["shop/cache", "batch/crunch"].into_iter().filter(|_| file.ends_with("placement.json"))
+        {
+            master
+                .api
+                .put(&format!("/v2/apps/{neighbour}"), serde_json::json!({"cmd": "x", "instances": 0}))
+                .await
+                .expect_status(201);
+        }
         let output = master.deploy(&std::fs::read_to_string(&file).unwrap()).await.expect(0, &[]);
         assert!(!output.contains("Warning"), "{file:?}: {output}");
         for id in master.ids() {

@@ -13,7 +13,7 @@ const API_LAYERS: &[&[&str]] = &[
     &["leader_proxy"],
     &["access"],
     &["server"],
-    &["datacenters"],
+    &["datacenters", "progress"],
     &["pipeline"],
     &["consul", "jobs", "mesos", "ui", "v2"],
     &["ops", "v1"],

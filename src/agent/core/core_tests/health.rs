@@ -55,7 +55,7 @@ fn runs_every_command_check() {
     let mut second = launch.health_checks[0].clone();
     second.index = 1;
     launch.health_checks.push(second);
-    let saved = TestAgent::with_running_task(launch).saved.last().unwrap().clone();
+    let saved = TestAgent::with_running_task(launch).core.record(&TaskId::new("a")).unwrap().clone();
     let mut restarted = TestAgent::restarted(vec![saved], "boot");
     restarted.check(Input::AgentStarted, &["resume 2 health checks a", "wait a", "list"]);
 }

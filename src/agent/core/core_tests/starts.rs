@@ -1,4 +1,4 @@
-//! Starts while the container runtime is unavailable.
+//! Starts: what a task gets, which are refused, and those while the container runtime is unavailable.
 
 use super::*;
 
@@ -128,10 +128,19 @@ fn gives_each_gpu_to_one_task() {
         launch
     };
     let agent = TestAgent::with_running_task(needing("a", 2));
-    assert_eq!(agent.saved.last().unwrap().launch.env["CUDA_VISIBLE_DEVICES"], "0,1");
+    assert_eq!(agent.core.record(&TaskId::new("a")).unwrap().launch.env["CUDA_VISIBLE_DEVICES"], "0,1");
     let devices = |launch| agent.core.with_gpus(launch).gpu_devices;
     assert_eq!(
         [devices(needing("a", 2)), devices(needing("b", 1)), devices(needing("c", 0))],
         [vec![0, 1], vec![2], vec![]]
     );
+}
+
+#[test]
+fn rejects_task_ids_unsafe_as_file_names() {
+    for bad in ["../x", "", ".hidden", "a/b", "a b"] {
+        let mut agent = TestAgent::new();
+        let run = agent.run(a_launch(bad));
+        agent.check(run, &["warn"]);
+    }
 }

@@ -65,10 +65,7 @@ async fn definition_names_nothing_of_another_scope() {
     for (app, part) in [
         (secret("/shopping/db"), "must start with /shop/"),
         (app("/labels", json!({"PLATFORMD_0_BASIC_AUTH": "/other/users"})), "must start with /shop/"),
-        (
-            app("/portDefinitions", json!([{"port": 0, "labels": {"VIP_0": "/billing:80"}}])),
-            "must start with /shop",
-        ),
+        (app("/container/portMappings/0/labels", json!({"VIP_0": "/billing:80"})), "must start with /shop"),
         (secret("db"), "must start with /shop/"),
         (secret("/shop/../db"), "must start with /shop/"),
         (app("/env", json!({"A": {"kv": "shopping/a"}})), "must start with shop/"),

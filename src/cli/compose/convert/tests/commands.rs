@@ -16,19 +16,19 @@ fn replaces_only_the_places_of_a_secret_variable_and_keeps_its_stored_value() {
         let text =
             redis(&format!("command: {command}, healthcheck: {{test: 'redis-cli -a $PASSWORD ping'}}"));
         shop.refuses(&text, &[(2, "PASSWORD is not set; set it in .env, or write ${PASSWORD:-}")]);
-        shop.write(".env", "PASSWORD=redis\nNAME=redis");
+        shop.write(".env", "PASSWORD=redis\nNAME=ann");
         let first = shop.deploy(&text);
         assert_eq!(first.warnings, [""; 0]);
         assert_eq!(
             first.get("redis", "/args"),
-            json!(["redis-server", "--save", "", "--requirepass", SECRET, "--user", "redis"])
+            json!(["redis-server", "--save", "", "--requirepass", SECRET, "--user", "ann"])
         );
         assert_eq!(
             first.get("redis", "/healthChecks/0/command/value"),
             format!("redis-cli -a {SECRET} ping")
         );
         assert_eq!(first.converted.secrets["/shop/compose/redis/command.PASSWORD"], b"redis");
-        shop.write(".env", "NAME=redis");
+        shop.write(".env", "NAME=ann");
         let second = shop.deploy(&text);
         assert_eq!((second.get("redis", ""), second.converted.secrets.len()), (first.get("redis", ""), 0));
     }

@@ -1,5 +1,6 @@
 //! `POST /v1/progress`: waits for news about changes of apps, and says whether they have taken effect.
 
+pub(crate) mod error_rates;
 mod failures;
 mod waits;
 
@@ -11,11 +12,9 @@ use axum::extract::State;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::images::awaited_pulls;
-use super::invalid;
 use crate::access::Admitted;
 use crate::context::Context;
-use crate::error::ApiError;
+use crate::error::{ApiError, invalid};
 use crate::extract::JsonBytes;
 use crate::extract::decoding::decode_json;
 use crate::wire::rollout::{current_actions, status_and_reason};
@@ -23,11 +22,14 @@ use platformd_base::env::blocking;
 use platformd_core::api_types::deployments::{AppDeployment, DeploymentStatus, Upgrade};
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::failure::{FailedTask, TaskFailure};
+use platformd_core::api_types::images::Pull;
 use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use platformd_core::domain::{AppId, DeploymentId, Object, Permission, SpecChange, Timestamp};
+use platformd_core::domain::{
+    AppId, DeploymentId, Object, Permission, PullProgress, SpecChange, TaskState, Timestamp,
+};
 use platformd_core::policy::gate::Gate;
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, InstanceRow};
@@ -106,6 +108,24 @@ fn validate(mut request: ProgressRequest) -> Result<ProgressRequest, ApiError> {
     Ok(request)
 }
 
+/// The pulls for which tasks of `app`, or of any app, wait.
+pub(crate) fn awaited_pulls(state: &ClusterState, pulls: &[PullProgress], app: Option<&AppId>) -> Vec<Pull> {
+    let pull = |pull: &PullProgress| {
+        let (row, task) = state.task(&pull.task)?;
+        let is_awaited = task.status.state < TaskState::Running || state.awaited_pull(row).is_some();
+        (is_awaited && app.is_none_or(|app| *app == row.app)).then(|| Pull {
+            app: row.app.to_string(),
+            task: pull.task.to_string(),
+            hostname: task.hostname.clone(),
+            image: pull.image.clone(),
+            downloaded_bytes: pull.downloaded_bytes,
+            total_bytes: pull.total_bytes,
+            extracted_bytes: pull.extracted_bytes,
+        })
+    };
+    pulls.iter().filter_map(pull).collect()
+}
+
 pub(crate) fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Progress {
     let now = context.now().max(state.now);
     let is_detailed = changes.len() <= DETAILED_MAX;
@@ -166,10 +186,7 @@ pub(crate) fn evaluate(context: &Context, state: &ClusterState, changes: &[Chang
                 && state.data_work_since(app).is_none()
                 && upgrade.as_ref().and_then(|it| it.upgrade.as_ref()).is_some_and(is_timed);
             progress.upgrade = upgrade.filter(|_| is_detailed);
-            progress
-                .upgrade
-                .iter_mut()
-                .for_each(|it| super::error_rates::add_version_errors(context, state, it));
+            progress.upgrade.iter_mut().for_each(|it| error_rates::add_version_errors(context, state, it));
             progress.pulls = awaited_pulls(state, &pulls, Some(app));
         }
         progress

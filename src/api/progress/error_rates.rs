@@ -9,7 +9,7 @@ use platformd_core::state::ClusterState;
 use platformd_master::service::status::is_upgrade_held;
 
 /// Adds the requests of both versions, if the upgrade is being judged.
-pub(super) fn add_version_errors(context: &Context, state: &ClusterState, deployment: &mut AppDeployment) {
+pub(crate) fn add_version_errors(context: &Context, state: &ClusterState, deployment: &mut AppDeployment) {
     let Some(upgrade) = &mut deployment.upgrade else { return };
     let Some(current) = state.apps.get(deployment.app.as_str()).and_then(|row| state.current(&row.id)) else {
         return;
