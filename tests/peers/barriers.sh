@@ -97,11 +97,15 @@ quietly here_on 3 docker-compose down
 sed -E 's/, networks: \[[a-z, ]*\]//; /^networks:/,$d' compose.yaml >merged.yaml
 quietly platformd deploy merged.yaml
 containers=$(on 1 docker ps --quiet | sort)
-host_port=$(get 198.51.100.1:8080/v2/apps/shop/db | jq '.app.tasks[0].ports[0]')
 quietly platformd deploy compose.yaml
 expect "recording the networks restarts nothing" "$containers" eval 'on 1 docker ps --quiet | sort'
 wait_for 30 "the agent has the barriers" on 1 sh -c 'nft list ruleset | grep -q project_barriers'
 expect_pairs "the same pairs on one host" cluster_place
+quietly platformd restart shop/web
+sleep 5 # The probes of a new container take so long to give up.
+complaints() { platformd status || true; cat "$dir/agent-1.log"; }
+expect "the barriers are not taken for a firewall" 0 count_matching 'a firewall' complaints
+host_port=$(get 198.51.100.1:8080/v2/apps/shop/db | jq '.app.tasks[0].ports[0]')
 for port in 5432 "$host_port"; do expect "port $port of the internal service is closed" closed is_closed "198.51.100.1:$port"; done
 expect "a neighbour reaches its private port" db answers cluster_place api 198.51.100.1:5432
 expect "and no other service" "" answers cluster_place web 198.51.100.1:5432 "198.51.100.1:$host_port"

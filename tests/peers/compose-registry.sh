@@ -45,7 +45,10 @@ check "a moved tag changes nothing by itself" deploys '/shop/site: unchanged' --
 check "--pull leaves a service whose tag has not moved" deploys '/shop/step: unchanged' --pull --dry-run
 check "--pull upgrades the other one, with the stored login" deploys "site:live has moved to $digest" --pull
 check "it runs the new image" runs_digest /shop/site
+counted_pulls() { grep -cE '"GET /v2/[^ ]*/manifests/' "$dir/registry.out"; }
+before=$(counted_pulls)
 check "--pull again changes nothing" deploys '/shop/site: unchanged' --pull --dry-run
+check "and gets no manifest, which Docker Hub would count" test "$(counted_pulls)" = "$before"
 push step:live two
 check "--pull runs a finished step again" deploys "step:live has moved to $digest" --pull
 check "it has run the new image" runs_digest /shop/step

@@ -40,7 +40,7 @@ pids+=("$load")
 expect_match "a good release passes" '*deploymentId*' put "$(server two)" -H "If-Match: $first"
 expect_match "and serves by then" 'two*' curl -fsS "127.0.0.1:$port"
 expect_failure "a change of an old version is refused" '*412*Read it again*' put "$(server other)" -H "If-Match: \"$first\""
-expect_failure "a crashing release fails with its cause" '*424*has failed*no database*' put 'echo no database; exit 1'
+expect_failure "a crashing release fails with its cause" '*424*no database*has failed*' put 'echo no database; exit 1'
 expect "and leaves no deployment" '[]' curl -fsS "$standby/v2/deployments"
 for _ in first repeated; do app=new expect_failure "a new app that crashes fails" '*424*/new does not start*' put 'exit 1'; done
 curl -fsS -X DELETE "$standby/v2/apps/new?wait=true" >/dev/null

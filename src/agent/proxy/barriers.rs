@@ -70,6 +70,8 @@ impl Barriers {
         let mut rules = vec![
             format!("{from} ct state established,related accept"),
             format!("{from} ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {RESOLVER_PORT} accept"),
+            // The agent probes this address, which no app has, to find other firewalls.
+            format!("{from} ip daddr {} tcp dport 1 accept", PROJECT_ADDRESSES.network()),
         ];
         for (membership, Clients { addresses, reached, closed }) in &self.clients {
             let Some((addresses, reached)) = set(addresses.iter()).zip(set(reached.iter())) else { continue };

@@ -75,8 +75,8 @@ pub enum FormatError {
     #[error("needs a newer release than {own}: {0}; use the release that wrote it", own = env!("CARGO_PKG_VERSION"))]
     TooNew(String),
     #[error(
-        "is encrypted, and no given key opens it; pass --cluster-secret-file with the cluster secret of that time, or \
-         --recovery-key-file"
+        "is encrypted, and no given key opens it; pass --cluster-secret-file or --recovery-key-file with the one that the \
+         cluster had at that time"
     )]
     Locked,
     #[error("is larger than the limit of {} GiB", BACKUP_BYTES_MAX >> 30)]

@@ -244,6 +244,15 @@ mod tests {
     use crate::client::json::from;
 
     #[test]
+    fn task_that_has_ended_has_no_health() {
+        for (state, health) in [("TASK_RUNNING", Some(true)), ("TASK_FAILED", None), ("TASK_KILLED", None)] {
+            let health_check_results = vec![HealthResult { alive: true }];
+            let task = Task { state: state.to_owned(), health_check_results, ..Task::default() };
+            assert_eq!(task.is_healthy(), health, "{state}");
+        }
+    }
+
+    #[test]
     fn names_images_and_processes_of_pod() {
         let pod: App =
             from(json!({"containers": [{"name": "web", "image": {"id": "web:1"}}, {"name": "log"}]}));

@@ -38,6 +38,7 @@ async fn older_app_does_not_take_the_port_of_a_younger_one() {
     put(&api, "shop", with_ports(&[11_002])).await;
     for app in ["wiki", "blog"] {
         assert!(put(&api, app, with_ports(&[11_002])).await.contains("11002 stays with the app that has it"));
+        assert!(api.get("/v1/status").await.text.contains("11002 leads to another app"));
     }
     for app in ["shop", "wiki"] {
         assert!(!put(&api, app, json!({"mem": 64})).await.contains("stays with"));

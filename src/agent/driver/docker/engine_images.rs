@@ -166,3 +166,18 @@ async fn containerd_dir(socket: &str) -> Option<PathBuf> {
     };
     platformd_base::env::blocking(find).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn finds_the_directory_of_the_program_behind_a_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, socket) = (dir.path().canonicalize().unwrap().join("store"), dir.path().join("socket"));
+        let _listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        std::fs::create_dir_all(root.join("io.containerd.metadata.v1.bolt")).unwrap();
+        let _database = std::fs::File::create(root.join("io.containerd.metadata.v1.bolt/meta.db")).unwrap();
+        assert_eq!(containerd_dir(socket.to_str().unwrap()).await, Some(root));
+    }
+}

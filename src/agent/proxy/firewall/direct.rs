@@ -192,14 +192,20 @@ impl Firewall {
         }
     }
 
-    /// Pairs of containers in one network, each with its namespace.
+    /// Pairs of containers that may reach each other, each with its namespace.
     fn neighbours(&self) -> Vec<[(String, Ipv4Addr); 2]> {
         let ((projects, local), state) = (self.resolver.projects(), self.state());
-        let all =
-            local.iter().filter_map(|(task, it)| Some((state.direct.namespaces.get(task)?.clone(), (*it)?)));
+        let apps: BTreeMap<_, _> =
+            state.direct.apps.iter().flatten().map(|it| (&it.app, &it.membership)).collect();
+        let all = local.iter().filter_map(|(task, address)| {
+            Some((*apps.get(&task.app()?)?, (state.direct.namespaces.get(task)?.clone(), (*address)?)))
+        });
         let pairs = projects.values().flat_map(|network| {
-            let members = all.clone().filter(|(_, address)| network.contains((*address).into()));
-            members.clone().zip(members.skip(1)).map(Into::into)
+            let members = all.clone().filter(|(_, (_, address))| network.contains((*address).into()));
+            members.clone().enumerate().filter_map(move |(at, (own, first))| {
+                let (_, second) = members.clone().skip(at + 1).find(|(other, _)| own.meets(other))?;
+                Some([first, second])
+            })
         });
         pairs.take(PROBED_PAIRS_MAX).collect()
     }

@@ -148,7 +148,7 @@ pub(super) fn own_routes(service: Field<'_>) -> Vec<Route<'_>> {
     if !hosts.is_set() {
         port.refuse_if_set("is only for a host name; add 'host', or use 'ports'");
         for key in front_door::KEYS {
-            service.get(EXTENSION).get(key).refuse_if_set("is only for a host name; add 'host' beside it");
+            service.get(EXTENSION).get(key).refuse_if_set("is only for a host name; add 'host' beside it, or give a published port a label such as PLATFORMD_0_ALLOW_FROM");
         }
         return Vec::new();
     }

@@ -35,7 +35,7 @@ pub(super) fn in_compose_file(
         if reader.unset.insert(name.to_owned()) {
             reader.warn(
                 place,
-                format!("the variable {name} is not set, so it is empty; set it in .env, or write $$ for $"),
+                format!("the variable {name} is not set, so it is empty where no stored secret stands in; set it in .env, or write $$ for $"),
             );
         }
     }

@@ -105,7 +105,7 @@ pub(super) fn ways_around(spec: &RunSpec) -> Vec<Violation> {
         let mut same = protected.iter().filter(|port| is_same_target(port, &open));
         let port = same.find(|port| spec.protection(port.index) != spec.protection(open.index))?.index;
         let message = format!(
-            "leads to the same port of the container as port {port}, without its protection; remove it, or make it private"
+            "leads to the same port of the container as port {port}, without its protection; remove it, or make it private, in a Compose file with 127.0.0.1: before it"
         );
         Some(Violation::new(format!("/container/portMappings({})", open.index), message))
     };

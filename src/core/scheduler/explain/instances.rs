@@ -303,10 +303,11 @@ fn failing_readiness_checks(live: &[&InstanceRow]) -> Option<String> {
     let tasks = live.iter().filter(|row| is_reachable(row)).filter_map(|row| row.task.as_ref());
     let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
     let waiting: Vec<&TaskRow> = tasks.filter(is_running).filter(|task| awaits_readiness(task)).collect();
-    let instances = pluralize(waiting.len(), "running instance has", "running instances have");
-    let obstacle = waiting.first()?.status.readiness.as_ref().and_then(|it| it.release_obstacle.as_ref());
+    let instances = pluralize(waiting.len(), "running instance does", "running instances do");
+    let first = waiting.first()?;
+    let obstacle = first.status.readiness.as_ref().and_then(|it| it.release_obstacle.as_ref());
     let why = obstacle.map(|obstacle| format!(": {obstacle}")).unwrap_or_default();
-    Some(format!("{instances} not passed the readiness check yet{why}."))
+    Some(format!("{instances} not pass the readiness check, as in task {}{why}.", first.id))
 }
 
 fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {
@@ -318,7 +319,8 @@ fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {
 
 /// Instances without health checks that the traffic proxies do not use yet.
 fn not_routed_yet(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
-    let reachable = live.iter().filter(|row| is_reachable(row));
+    let reachable =
+        live.iter().filter(|row| is_reachable(row) && !row.task.as_ref().is_some_and(awaits_readiness));
     let mut addresses = reachable.filter_map(|row| Some((row, state.unready_address(row)?)));
     let (row, first) = addresses.next()?;
     let instances = pluralize(addresses.count() + 1, "running instance gets", "running instances get");

@@ -288,7 +288,10 @@ fn reports_pending_readiness_check() {
         cluster.record(vec![Command::RecordStatuses { agent: task.agent.clone(), statuses }]);
         explain_app(&cluster, &app).notes
     };
-    assert_eq!(check(false), ["1 running instance has not passed the readiness check yet."]);
+    assert_eq!(
+        check(false),
+        [format!("1 running instance does not pass the readiness check, as in task {}.", task.id)]
+    );
     assert_eq!(check(true), [""; 0]);
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use platformd_core::domain::{AgentId, AppId};
-use platformd_core::endpoints::ClosedPort;
+use platformd_core::endpoints::{ClosedPort, RoutingTable};
 use platformd_core::responses::agents::summarize_hostnames;
 use platformd_core::state::ClusterState;
 
@@ -39,5 +39,19 @@ pub(super) fn closed_port_notes(
         let app = state.apps_with_service_port(*port).first()?;
         Some((app.clone(), closed_port_note(state, &closed, *port)?))
     };
-    closed.keys().filter_map(note).collect()
+    closed.keys().filter_map(note).chain(later_claims(state)).collect()
+}
+
+/// Apps whose service port leads to another app. That one is not named, since it may be of another scope.
+fn later_claims(state: &ClusterState) -> impl Iterator<Item = (AppId, String)> {
+    let is_started = |app: &AppId| state.current(app).is_some_and(|it| it.spec.instances > 0);
+    let late = state.apps.iter().filter(move |(app, row)| !row.late_ports.is_empty() && is_started(app));
+    late.filter_map(|(app, _)| {
+        let table = RoutingTable::of_app(state, app);
+        let port = table.conflicts().find(|it| it.app == app && it.group.is_none())?.service_port;
+        Some((
+            app.clone(),
+            format!("service port {port} leads to another app, which had it first; choose another"),
+        ))
+    })
 }
