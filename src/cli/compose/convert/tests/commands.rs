@@ -30,7 +30,8 @@ fn replaces_only_the_places_of_a_secret_variable_and_keeps_its_stored_value() {
         assert_eq!(first.converted.secrets["/shop/compose/redis/command.PASSWORD"], b"redis");
         shop.write(".env", "NAME=ann");
         let second = shop.deploy(&text);
-        assert_eq!((second.get("redis", ""), second.converted.secrets.len()), (first.get("redis", ""), 0));
+        assert_eq!(second.converted.services[0].spec, first.converted.services[0].spec);
+        assert_eq!(second.converted.secrets.len(), 0);
     }
 }
 
