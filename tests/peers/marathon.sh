@@ -15,5 +15,5 @@ if ! python3 -c 'import marathon' 2>/dev/null; then
     export PYTHONPATH=$dir/python
 fi
 
-start_dev --agents 2
-python3 tests/peers/marathon_client.py "$PLATFORMD_URL"
+start_dev --agents 2 --proxy 127.0.0.1
+python3 tests/peers/marathon_client.py "$PLATFORMD_URL" "$(free_port)"

@@ -1,4 +1,4 @@
-"""Does with the Python client for Marathon what deployment scripts do. Argument: a master's URL."""
+"""Does with the Python client for Marathon what deployment scripts do. Arguments: a master's URL, and a free port."""
 
 import collections
 import collections.abc
@@ -6,6 +6,7 @@ import logging
 import sys
 import threading
 import time
+import urllib.request
 
 # The client's last release, of 2020, uses the name that Python 3.10 removed.
 collections.Iterable = collections.abc.Iterable
@@ -112,9 +113,23 @@ def use_queue_and_deployments():
     wait("the app is gone", lambda: not client.list_queue())
 
 
+def send_requests(port, results, done):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    while not done.wait(0.02):
+        try:
+            with opener.open(f"http://127.0.0.1:{port}/", timeout=SECONDS_MAX) as response:
+                results.append(response.status)
+        except OSError as error:
+            results.append(repr(error))
+
+
 def release_by_polling():
+    port, results, done = int(sys.argv[2]), [], threading.Event()
+    server = "exec python3 -m http.server --bind $HOST $PORT0"
+    check = MarathonHealthCheck(protocol="HTTP", path="/", port_index=0, interval_seconds=1)
+
     def release(command, seconds):
-        app = MarathonApp(cmd=command, cpus=0.1, mem=16, instances=1)
+        app = MarathonApp(cmd=command, cpus=0.1, mem=64, instances=1, ports=[port], health_checks=[check])
         deployment = client.update_app("/client/polled", app)["deploymentId"]
         deadline = time.monotonic() + seconds
         while deployment in [it.id for it in client.list_deployments()]:
@@ -123,14 +138,23 @@ def release_by_polling():
             time.sleep(0.1)
         return None
 
-    assert release("exec sleep 1000", SECONDS_MAX) is None
+    assert release(f"true; {server}", SECONDS_MAX) is None
+    load = threading.Thread(target=send_requests, args=(port, results, done), daemon=True)
+    load.start()
+    wait("the first response", lambda: 200 in results)
+    first = results.index(200)
+    assert release(server, SECONDS_MAX) is None
     tasks = running("/client/polled", 1)
     failed = release("exit 1", 1)
-    wait("the rollback", lambda: client.get_app("/client/polled").cmd == "exec sleep 1000")
+    wait("the rollback", lambda: client.get_app("/client/polled").cmd == server)
     wait("only the failed deployment is left", lambda: [it.id for it in client.list_deployments()] == [failed])
     assert [it.id for it in client.get_app("/client/polled").deployments] == [failed]
     assert client.delete_deployment(failed)["deploymentId"] != failed
     assert running("/client/polled", 1) == tasks and not client.list_deployments()
+    done.set()
+    load.join()
+    assert set(results[first:]) == {200}, results
+    print(f"polling has passed a good release and failed a crashing one; none of {len(results) - first} requests was lost")
     client.delete_app("/client/polled")
 
 
