@@ -9,6 +9,7 @@ use platformd_core::domain::{AgentId, Exit, PodContainer, TaskId, TaskLaunch, Ti
 
 /// The container that holds the network of a pod, and its image. No container of a definition can have this name.
 pub(crate) const NETWORK_CONTAINER: &str = "_network";
+#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no drivers"))]
 pub(crate) const NETWORK_IMAGE: &str = "platformd.invalid/pod-network:1";
 
 /// Identifies a started task. Saved with the task's record.
