@@ -42,6 +42,11 @@ for client in bridged on-host; do
     expect "two apps share another VIP with the same port" "blue green" all_answers "$client" web 8080
     expect_failure "another port is refused" '*refused*' get "$client" web 81
 done
+is_closed() { curl -fs --noproxy '*' --max-time 2 "198.51.100.1:$1" || echo closed; }
+for port in $(curl -fs --noproxy '*' "$PLATFORMD_URL/v2/apps/orders" | jq '.app | .ports[0], .tasks[0].ports[0]'); do
+    expect "a port that had no host port is closed to other machines" closed is_closed "$port"
+    expect "and open to the cluster" orders on 2 curl -fs --noproxy '*' --max-time 10 "198.51.100.1:$port"
+done
 quietly platformd scale blue 0
 expect "an app without instances gets no connections" green all_answers bridged web 8080
 echo "all checks passed"

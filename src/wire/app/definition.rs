@@ -110,6 +110,7 @@ pub(in super::super) fn read_app(
     volumes::read_residency(&mut fields, &mut spec);
     warn_about_ignored_user(&fields, &spec);
     spec.networks = settings.networks;
+    network::publish_within_cluster(&mut spec);
     volumes::apply_writer_defaults(&mut fields, &mut spec);
     spec.completion = fields.choice("completion", &COMPLETIONS);
     spec.backup = volumes::read_backup(&mut fields);

@@ -6,7 +6,9 @@ use serde_json::Value;
 
 use super::super::reader::{Fields, Item, Problems, integer_at};
 use super::container::{self, ContainerDraft, LegacyNetwork, PORT_MAX};
-use platformd_core::domain::{Container, ContainerKind, Network, PortDefinition, PortMapping};
+use platformd_core::domain::{
+    Container, ContainerKind, Network, PortDefinition, PortMapping, PortProtocol, RunSpec,
+};
 
 /// Network name that means bridge networking in `ipAddress`.
 const BRIDGE_NAME: &str = "mesos-bridge";
@@ -53,6 +55,19 @@ pub(super) fn read(fields: &mut Fields) -> NetworkSettings {
     }
 }
 
+/// In DC/OS, only the cluster reaches a port without a host port. A bridge needs one, so that is private.
+pub(super) fn publish_within_cluster(spec: &mut RunSpec) {
+    let is_dcos = spec.networks.iter().any(Network::is_dcos);
+    let mappings = spec.container.iter_mut().filter(|_| is_dcos).flat_map(|it| &mut it.port_mappings);
+    for (index, mapping) in mappings.enumerate() {
+        // Proxies serve a UDP port only if a label asks for it.
+        if mapping.host_port.is_none() && mapping.transport != PortProtocol::Udp {
+            mapping.host_port = Some(0);
+            spec.labels.entry(format!("PLATFORMD_{index}_PRIVATE")).or_insert_with(|| "true".to_owned());
+        }
+    }
+}
+
 /// Adds port mappings to the container. Creates a container if there is none, since only
 /// host networking works without one.
 fn with_mappings(
@@ -68,7 +83,7 @@ fn with_mappings(
     let is_project = networks.iter().any(|network| matches!(network, Network::Project { .. }));
     let default = || if is_project { Vec::new() } else { vec![container::default_mapping()] };
     let mut mappings = mappings.or(discovered).unwrap_or_else(default);
-    if is_project || networks.iter().any(|it| *it == Network::Bridge || it.is_dcos()) {
+    if is_project || networks.contains(&Network::Bridge) {
         for mapping in &mut mappings {
             mapping.host_port.get_or_insert(0);
         }

@@ -114,6 +114,7 @@ async fn names_what_differs_from_dcos() {
         json!(routes.services().next().unwrap().exposure.vips),
         json!([{"name": "orders", "port": 8080}])
     );
+    assert!(routes.services().all(|it| it.exposure.is_private), "it had no host port");
     assert!(!text.contains("VIP /orders"), "{text}");
     assert!(
         text.contains("VIP 10.0.0.1:80 of /orders is not served") && text.contains("Docker's bridge"),
