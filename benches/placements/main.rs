@@ -311,10 +311,10 @@ fn main() {
     show("UNIQUE, 1 instance a cycle", &mixed_apps(rule("hostname", "UNIQUE", None), 10), 1, 500);
     show("MAX_PER 2, 1 instance a cycle", &mixed_apps(rule("hostname", "MAX_PER", Some("2")), 10), 1, 500);
     show("plain, 1 instance a cycle", &mixed_apps(|app| app, 10), 1, 500);
-    // Few cycles: the cost of these grows with the number of agents.
     show("packed", &mixed_apps(packed, 8), per_app, 2);
     show("preference: a rack", &mixed_apps(|app| app.prefer("rack", "r7", 20), 8), per_app, 2);
     show("preference: spread over zones", &mixed_apps(|app| app.spread("zone", 50, &[]), 8), per_app, 2);
+    show("preference, 1 instance a cycle", &mixed_apps(|app| app.prefer("rack", "r7", 20), 10), 1, 20);
     show("packed, 1 instance a cycle", &mixed_apps(packed, 10), 1, 20);
     if chosen("plain among 4,800 classes") {
         let figures = [0, 1, 2].map(|at| {

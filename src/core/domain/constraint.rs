@@ -31,7 +31,8 @@ impl Constraint {
     }
 }
 
-fn attribute_name_of(field: &str) -> &str {
+/// See [`Constraint::attribute_name`].
+pub fn attribute_name_of(field: &str) -> &str {
     match field {
         "hostname" | HOSTNAME => HOSTNAME,
         "@region" => "region",

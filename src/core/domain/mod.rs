@@ -97,7 +97,9 @@ pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes, separator_warning};
 pub use autoscaling::{AutoscalePolicy, AutoscaleState, AutoscaleStatus, COOLDOWN_SECONDS, Load, ScaleCause};
 pub use capabilities::Capabilities;
-pub use constraint::{Constraint, HOSTNAME, Operator, attribute_value, is_hostname, shadowed_by};
+pub use constraint::{
+    Constraint, HOSTNAME, Operator, attribute_name_of, attribute_value, is_hostname, shadowed_by,
+};
 pub use container::{
     Container, ContainerKind, DockerImage, FileKey, Network, PortDefinition, PortMapping, PortProtocol,
     Volume,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{AgentId, AppVersion, Scalar, Timestamp, fingerprint};
+use crate::domain::{AgentId, AppVersion, Scalar, Strategy, Timestamp, fingerprint};
 use crate::state::{ClusterState, FailedStarts, InstanceRow};
 
 /// The agents on which a version has failed to start recently, with the number of failures.
@@ -56,19 +56,22 @@ pub(super) fn tie_breaker(agent: &AgentId) -> u16 {
 /// memory, whichever is scarcer; the lower 16 bits are the [`tie_breaker`]. Without it, equal agents would be
 /// chosen in the order of their names, which is often rack by rack.
 pub(super) fn spread_score(load: u64, tie_breaker: u16) -> u32 {
-    u32::from(free_share(load)) << 16 | u32::from(tie_breaker)
+    load_points(Strategy::Spread, load) << 16 | u32::from(tie_breaker)
 }
 
-/// The score of an agent for bin-packing: the highest load wins. Gives the same order as the points of
-/// [`Scorer`](super::scorer::Scorer).
+/// The score of an agent for bin-packing: the highest load wins.
 pub(super) fn binpack_score(load: u64, tie_breaker: u16) -> u32 {
-    u32::try_from(load.min(1_000_000) / 100).unwrap_or(0) << 16 | u32::from(tie_breaker)
+    load_points(Strategy::Binpack, load) << 16 | u32::from(tie_breaker)
 }
 
-/// The free share of an agent with this load, as a fraction of `u16::MAX`.
-fn free_share(load: u64) -> u16 {
-    let free = 1_000_000_u64.saturating_sub(load) * u64::from(u16::MAX) / 1_000_000;
-    u16::try_from(free).unwrap_or(u16::MAX)
+/// Ten points, in thousandths, lie between an empty and a full agent. [`Scorer`](super::scorer::Scorer) adds the points of
+/// preferences to the same number, so the best score in a subtree limits the points of its agents.
+pub(super) fn load_points(strategy: Strategy, load: u64) -> u32 {
+    let share = match strategy {
+        Strategy::Spread => 1_000_000_u64.saturating_sub(load),
+        Strategy::Binpack => load.min(1_000_000),
+    };
+    u32::try_from(share / 100).unwrap_or(0)
 }
 
 /// The load of an agent, in millionths: the used share of CPUs or memory, whichever is larger.

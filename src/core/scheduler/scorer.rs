@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use self::affinity::AffinityScorer;
 use self::spread::SpreadScorer;
 use super::constraints::Predicate;
-use super::rank::is_ranked;
-use crate::domain::{AgentInfo, AppId, AppVersion, AttributePreference, RunSpec, Strategy, attribute_value};
+use super::rank::{is_ranked, load_points};
+use crate::domain::{
+    AgentInfo, AppId, AppVersion, AttributePreference, RunSpec, Strategy, attribute_name_of, attribute_value,
+    is_hostname,
+};
 use crate::state::{AgentRow, ClusterState, InstanceRow, Placement};
 
 /// One point. Scores are stored in thousandths of a point.
 const POINT: i64 = 1_000;
-
-/// Difference in points between an empty and a full agent.
-const LOAD_POINTS: i64 = 10;
 
 /// Points that an agent loses if it has all instances of the app, with the strategy `spread`.
 const INSTANCES_ON_AGENT_POINTS: i64 = 50;
@@ -126,6 +126,18 @@ impl Scorer {
         self.affinities.iter().map(|affinity| &affinity.app)
     }
 
+    pub(super) fn is_packed(&self) -> bool {
+        self.strategy == Strategy::Binpack
+    }
+
+    /// The attributes that decide the [`Scorer::class_points`] and the spread values of an agent.
+    pub(super) fn attributes(&self) -> impl Iterator<Item = &str> {
+        let preferences = self.preferences.iter().map(|(preference, _)| &preference.attribute);
+        let affinities = self.affinities.iter().map(|it| &it.attribute).filter(|it| !is_hostname(it));
+        let fields = preferences.chain(affinities).map(String::as_str);
+        fields.chain(self.spreads.iter().map(SpreadScorer::attribute)).map(attribute_name_of)
+    }
+
     /// Counts instances of the app itself on an agent.
     pub(super) fn record_own_instances(&mut self, agent: &AgentInfo, instances: u32) {
         for spread in &mut self.spreads {
@@ -176,6 +188,19 @@ impl Scorer {
             + self.colocation_points(instances_on_agent)
     }
 
+    /// The part of [`Scorer::agent_points`] that agents with the same [attributes](Scorer::attributes) share. Besides the points
+    /// for its load, an agent gains more only on a host that has an app of an affinity.
+    pub(super) fn class_points(&self, score_key: &ScoreKey) -> i64 {
+        let affinities = self.affinities.iter().zip(score_key.values.iter().skip(self.spreads.len()));
+        let shared = affinities.filter(|(affinity, _)| !is_hostname(&affinity.attribute));
+        score_key.preference_points + shared.map(|(affinity, value)| affinity.points(*value)).sum::<i64>()
+    }
+
+    /// The apps on whose hosts an agent gains points.
+    pub(super) fn attracting_apps(&self) -> impl Iterator<Item = &AppId> {
+        self.affinities.iter().filter(|it| is_hostname(&it.attribute) && it.weight > 0).map(|it| &it.app)
+    }
+
     /// Points that depend on the app's instances on all agents.
     pub(super) fn spread_points(&self, score_key: &ScoreKey) -> i64 {
         let spreads = self.spreads.iter().zip(&score_key.values);
@@ -188,12 +213,7 @@ impl Scorer {
     }
 
     fn load_points(&self, load: u64) -> i64 {
-        let load = i64::try_from(load.min(1_000_000)).unwrap_or(0);
-        let share = match self.strategy {
-            Strategy::Spread => 1_000_000 - load,
-            Strategy::Binpack => load,
-        };
-        share * LOAD_POINTS * POINT / 1_000_000
+        i64::from(load_points(self.strategy, load))
     }
 
     fn colocation_points(&self, instances_on_agent: u32) -> i64 {

@@ -78,7 +78,7 @@ impl Agent {
 #[derive(Clone, Debug)]
 pub(super) struct Class {
     /// The agent for which the class was created. It may have left the class since.
-    pub(super) example: Arc<AgentInfo>,
+    pub(super) example: Arc<AgentRow>,
     pub(super) capabilities: Capabilities,
     pub(super) tree: Tree,
     /// Agents by leaf.
@@ -105,7 +105,7 @@ pub(super) struct Agents {
     agents: Vec<Agent>,
     pub(super) classes: Vec<Class>,
     class_numbers: BTreeMap<ClassKey, usize>,
-    /// Attributes that constraints refer to, and whether they are class attributes.
+    /// Attributes that constraints and preferences refer to, and whether they are class attributes.
     attributes: BTreeMap<String, bool>,
     are_classes_outdated: bool,
     classes_max: usize,
@@ -333,8 +333,14 @@ impl Agents {
 
     /// Records that an instance on this agent ended. Agents with the same hostname may become eligible, too.
     pub(super) fn record_instance_end(&mut self, number: u32) {
+        let host = self.on_host_of(number).to_vec();
+        host.into_iter().for_each(|agent| self.record_improvement(agent));
+    }
+
+    /// The agents with the hostname of this one.
+    pub(super) fn on_host_of(&self, number: u32) -> &[u32] {
         let host = self.get(number).info().and_then(|info| self.by_hostname.get(&info.hostname));
-        host.cloned().unwrap_or_default().into_iter().for_each(|agent| self.record_improvement(agent));
+        host.map_or(&[], Vec::as_slice)
     }
 
     /// Position of the end of the log of improvements.
@@ -348,7 +354,7 @@ impl Agents {
         self.improved.get(from..)
     }
 
-    /// Records that a constraint refers to an attribute.
+    /// Records that a constraint or preference refers to an attribute.
     pub(super) fn add_attribute(&mut self, name: &str) {
         if !self.attributes.contains_key(name) {
             self.attributes.insert(name.to_owned(), false);
@@ -399,7 +405,7 @@ impl Agents {
         agent.class = *self.class_numbers.entry(key).or_insert(next);
         if agent.class == next {
             self.classes.push(Class {
-                example: Arc::clone(&row.info),
+                example: Arc::clone(row),
                 capabilities: row.capabilities(),
                 tree: Tree::default(),
                 members: Vec::new(),

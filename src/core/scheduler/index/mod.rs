@@ -529,7 +529,17 @@ impl PlacementIndex {
             }
             order => order.clone(),
         };
-        Search::new(Context::new(&self.agents, demand, &app.instances), order)
+        let context = Context::new(&self.agents, demand, &app.instances);
+        let mut search = Search::new(context, order);
+        if let Order::Scored(scorer) = &demand.order {
+            // No subtree knows that these score higher than their class.
+            let others = scorer.attracting_apps().filter_map(|other| self.apps.get(other));
+            let hosts = others.flat_map(|other| other.instances.keys());
+            for agent in hosts.flat_map(|agent| self.agents.on_host_of(*agent)) {
+                search.add_agent(context, *agent);
+            }
+        }
+        search
     }
 
     /// Adds to `scorer` the instances of the app and of the apps that its affinities name.

@@ -110,6 +110,8 @@ pub(super) struct Search {
     buckets: Vec<Bucket>,
     /// Positions of buckets by class; `None` for classes that are never eligible.
     bucket_of_class: Vec<Option<usize>>,
+    /// For `Order::Scored`: what each class adds to the scores in its tree.
+    class_scores: Vec<i64>,
     /// For `Order::Scored`: positions in `buckets`, keyed by the class's bucket and the agent's spread value ids.
     bucket_of_values: BTreeMap<(usize, Box<[u32]>), usize>,
     /// Agents that a constraint rejected and may allow later.
@@ -131,6 +133,7 @@ impl Search {
             required_capacity: Node::of_requirements(requirements),
             buckets: Vec::new(),
             bucket_of_class: Vec::new(),
+            class_scores: Vec::new(),
             bucket_of_values: BTreeMap::new(),
             rejected: Vec::new(),
             least_counts: requirements.constraints.least_counts().collect(),
@@ -142,7 +145,9 @@ impl Search {
         for (number, class) in agents.classes.iter().enumerate() {
             let can_run = class.capabilities.includes(requirements.capabilities);
             let values = || {
-                requirements.constraints.shared_values(&class.example, |name| agents.is_class_attribute(name))
+                requirements
+                    .constraints
+                    .shared_values(&class.example.info, |name| agents.is_class_attribute(name))
             };
             let values = can_run.then(values).flatten();
             let bucket = values.map(|values| {
@@ -153,10 +158,17 @@ impl Search {
             });
             search.bucket_of_class.push(bucket);
             let Some(bucket) = bucket else { continue };
-            if matches!(search.order, Order::Scored(_)) {
-                class.members.iter().for_each(|agent| search.add_agent(context, *agent));
-            } else {
-                search.add_node(context, bucket, number, ROOT);
+            match &mut search.order {
+                Order::Scored(scorer) if scorer.attributes().all(|name| agents.is_class_attribute(name)) => {
+                    let key = scorer.score_key_of(&class.example);
+                    search.class_scores.resize(number, 0);
+                    search.class_scores.push(score_of(scorer.class_points(&key), 0));
+                    let values = scorer.spread_values(&key).into();
+                    let bucket = search.scored_bucket(bucket, values, key);
+                    search.add_node(context, bucket, number, ROOT);
+                }
+                Order::Scored(_) => class.members.iter().for_each(|agent| search.add_agent(context, *agent)),
+                Order::Spread | Order::Packed => search.add_node(context, bucket, number, ROOT),
             }
         }
         search
@@ -260,7 +272,10 @@ impl Search {
         match class_row.tree.leaf_at(node) {
             Some(leaf) => self.add_agent(context, class_row.members[leaf]),
             None => {
-                let score = found.score(matches!(self.order, Order::Packed));
+                let score = match &self.order {
+                    Order::Scored(scorer) => self.class_scores[class] + found.score(scorer.is_packed()),
+                    order => found.score(matches!(order, Order::Packed)),
+                };
                 let target = Target::Subtree { class, node };
                 self.buckets[bucket].heap.push(Candidate { counts: Reverse([0; 3]), score, target });
             }
@@ -276,7 +291,7 @@ impl Search {
     }
 
     /// Adds an agent with its current score, if it has room.
-    fn add_agent(&mut self, context: Context<'_>, agent: u32) {
+    pub(super) fn add_agent(&mut self, context: Context<'_>, agent: u32) {
         if let Some((bucket, candidate)) = self.candidate(context, agent) {
             self.buckets[bucket].heap.push(candidate);
         }
@@ -303,17 +318,25 @@ impl Search {
             Order::Scored(scorer) => {
                 let key = scorer.score_key_of(agent.row.as_ref()?);
                 let points = scorer.agent_points(&key, agent.load(), ranked);
-                let values: Box<[u32]> = scorer.spread_values(&key).into();
-                let buckets = &mut self.buckets;
-                let bucket = *self.bucket_of_values.entry((bucket, values)).or_insert_with(|| {
-                    let values = buckets[bucket].values.clone();
-                    buckets.push(Bucket { values, score_key: Some(key), ..Bucket::default() });
-                    buckets.len() - 1
-                });
-                (bucket, [penalty, 0, 0], score_of(points, agent.tie_breaker))
+                let values = scorer.spread_values(&key).into();
+                (
+                    self.scored_bucket(bucket, values, key),
+                    [penalty, 0, 0],
+                    score_of(points, agent.tie_breaker),
+                )
             }
         };
         Some((bucket, Candidate { counts: Reverse(counts), score, target }))
+    }
+
+    /// The part of a class's bucket whose agents have these spread values.
+    fn scored_bucket(&mut self, bucket: usize, spread_values: Box<[u32]>, key: ScoreKey) -> usize {
+        let buckets = &mut self.buckets;
+        *self.bucket_of_values.entry((bucket, spread_values)).or_insert_with(|| {
+            let values = buckets[bucket].values.clone();
+            buckets.push(Bucket { values, score_key: Some(key), ..Bucket::default() });
+            buckets.len() - 1
+        })
     }
 }
 

@@ -74,12 +74,17 @@ fn random_app((_, id, a, b): RandomBytes) -> AppBuilder {
     // An affinity to the app itself is refused.
     let other = if id % 9 == 1 { "/app-2" } else { "/app-1" };
     let with_role = if matches!(id % 9, 5 | 7) { "/ml/one" } else { "/db/one" };
-    let app = match a.wrapping_mul(7).wrapping_add(b) % 14 {
+    let app = match a.wrapping_mul(7).wrapping_add(b) % 16 {
         0 => app.preferences(Preferences { strategy: Some(Strategy::Binpack), ..Preferences::default() }),
         1 => app.prefer("rack", "r[12]", i32::from(b % 50) + 1).prefer("level", "1.*", -30),
         2 => app.spread("rack", 60, &[("r1", 50), ("r2", 30)]).spread("hostname", 20, &[]),
         3 => app.near(other, "rack", 40).near(with_role, "hostname", -80),
         4 => app.near(with_role, "hostname", 10).spread("rack", 100, &[]).prefer("hostname", "a[0-4].*", 5),
+        5 => app.near(with_role, "hostname", 10).near(other, "hostname", 3).spread("rack", 20, &[]),
+        6 => app
+            .preferences(Preferences { strategy: Some(Strategy::Binpack), ..Preferences::default() })
+            .prefer("rack", "r1", 2)
+            .spread("level", 5, &[]),
         _ => app,
     };
     let constraints = [

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::apps::{App, Demand};
+use super::search::Order;
 use super::{AssumedPlacement, IndexedState, PlacementIndex};
 use crate::domain::{AgentId, AppId, InstanceId, SpecVersion, Timestamp};
 use crate::scheduler::constraints;
@@ -240,7 +241,11 @@ impl PlacementIndex {
                 constraints
                     .iter()
                     .for_each(|constraint| self.agents.add_attribute(constraint.attribute_name()));
-                group.demand = Some(Demand::new(state, app_version, self.strategy));
+                let demand = Demand::new(state, app_version, self.strategy);
+                if let Order::Scored(scorer) = &demand.order {
+                    scorer.attributes().for_each(|name| self.agents.add_attribute(name));
+                }
+                group.demand = Some(demand);
             }
             let first = group.pending.first_key_value().filter(|_| app_version.is_some());
             let queued = first.map(|(key, _)| (app.priority, key.clone(), group.pending.len()));

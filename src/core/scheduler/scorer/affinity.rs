@@ -8,7 +8,7 @@ use crate::scheduler::interner::Interner;
 pub(super) struct AffinityScorer {
     pub(super) app: AppId,
     pub(super) attribute: String,
-    weight: i64,
+    pub(super) weight: i64,
     values: Interner,
     /// Number of agents with an instance of the other app, by value id.
     counts: Vec<i64>,

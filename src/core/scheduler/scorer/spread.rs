@@ -42,6 +42,10 @@ impl SpreadScorer {
         scorer
     }
 
+    pub(super) fn attribute(&self) -> &str {
+        &self.preference.attribute
+    }
+
     fn intern(&mut self, value: &str) -> u32 {
         if let Some(other_values) = self.other_values {
             return self.values.get(value).unwrap_or(other_values);
