@@ -431,7 +431,7 @@ fn listed_here() -> Vec<Route> {
             .changing_settings(),
         route("GET /v1/status", View, status::show, "Show what needs attention")
             .scoped(Filtered)
-            .query("stale")
+            .query("app stale")
             .ok("Status"),
         route("POST /v1/tasks/{task}/exec", Deploy, exec::run, "Run a command in a task")
             .parameter("image", STRING, "Run it in a container of this image, beside the task")

@@ -16,16 +16,20 @@ use platformd_core::state::ClusterState;
 use platformd_master::service::InstanceTallies;
 use platformd_master::service::status::{
     AppErrors, LeaderFacts, RequestErrors, StatusSource, cluster_status, periods_around_upgrade,
-    problem_counts,
+    problem_counts, status_of_apps,
 };
 
 pub(crate) async fn show(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<ClusterStatus>, ApiError> {
-    let view = context.read(query.is_stale()).await?;
+    let (view, app) = super::read_for_app_or_group(&context, &query).await?;
     let status = move || {
-        cluster_status(&view, &mut InstanceTallies::default(), &facts(&context, &view), context.now())
+        let (facts, now) = (facts(&context, &view), context.now());
+        match &app {
+            Some(app) => status_of_apps(&view, app, &facts, now),
+            None => cluster_status(&view, &mut InstanceTallies::default(), &facts, now),
+        }
     };
     Ok(Json(blocking(status).await))
 }

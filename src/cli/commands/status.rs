@@ -140,7 +140,8 @@ async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Re
         volumes.volumes.iter().map(|it| format!("Volume:       {}, {}\n", it.describe(), it.status.as_str())),
     );
     text.push_str(&format!("\n{}", format_group(master, group, format).await));
-    let ClusterStatus { problems, .. } = get(master, "/v1/status").await?;
+    let ClusterStatus { problems, .. } =
+        get_optional(master, &format!("/v1/status?app={}", group.id)).await?.unwrap_or_default();
     let describe = |problem: &Problem| {
         let Some(Subject::App(app)) = &problem.subject else { return None };
         if app == group.id.as_str() {
@@ -157,7 +158,8 @@ async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Re
 /// The problems of an app that its instances do not show.
 async fn problem_footer(master: &MasterClient, app: &AppId) -> String {
     use ProblemCode::{AppErrors, AppOnOneHost, AppOutOfMemory, UpgradeErrors, UpgradeRolledBack};
-    let ClusterStatus { mut problems, .. } = get(master, "/v1/status").await.unwrap_or_default();
+    let ClusterStatus { mut problems, .. } =
+        get(master, &format!("/v1/status?app={app}")).await.unwrap_or_default();
     problems.retain(|it| {
         it.subject == Some(Subject::App(app.to_string()))
             && [AppErrors, AppOnOneHost, AppOutOfMemory, UpgradeErrors, UpgradeRolledBack].contains(&it.code)

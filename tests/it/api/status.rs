@@ -67,3 +67,20 @@ async fn counts_at_most_the_desired_instances_as_ready() {
     let status = api.get("/v1/status").await.json();
     assert_eq!(status["instances"], json!({"desired": 2, "ready": 2, "notListening": 0}));
 }
+
+#[tokio::test]
+async fn lists_problems_of_one_group_however_many_other_apps_have_some() {
+    let api = TestApi::default();
+    for app in (0..25).map(|at| format!("/a/{at}")).chain(["/shop/web".into(), "/shopping".into()]) {
+        api.app(&app, 1).await;
+        let failed = TaskStatus::new(TaskState::Failed, api.state().now, "exit 1");
+        let statuses = vec![(api.run(&app, "a1").remove(0), failed)];
+        api.record(Command::RecordStatuses { agent: AgentId::new("a1"), statuses });
+    }
+    for id in ["/shop", "/shop/web"] {
+        let status = api.get(&format!("/v1/status?app={id}")).await.expect_status(200).json();
+        let apps = Vec::from_iter(status["problems"].as_array().unwrap().iter().map(|it| it["app"].as_str()));
+        assert_eq!((apps, &status["apps"]), (vec![Some("/shop/web")], &json!(1)), "{status}");
+    }
+    api.get("/v1/status?app=/none").await.expect_status(404);
+}

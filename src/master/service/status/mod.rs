@@ -34,6 +34,7 @@ use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::CpusAndMemory;
+use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::machine_usage::MachineUsage;
 use platformd_core::domain::{AgentId, AgentStatus, AppId, Scalar, Strategy, Timestamp, name_for_address};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
@@ -93,7 +94,22 @@ pub fn cluster_status(
     facts: &LeaderFacts,
     now: Timestamp,
 ) -> ClusterStatus {
-    status(state, tallies, facts, now, EXPLAINED_APPS_MAX).0
+    status(state, None, tallies, facts, now, EXPLAINED_APPS_MAX).0
+}
+
+/// As [`cluster_status`], with the numbers of apps and instances and the problems of one app or group. The limits of the lists
+/// then count only its apps.
+pub fn status_of_apps(
+    state: &ClusterState,
+    id: &AppId,
+    facts: &LeaderFacts,
+    now: Timestamp,
+) -> ClusterStatus {
+    let (mut status, _) =
+        status(state, Some(id), &mut InstanceTallies::default(), facts, now, EXPLAINED_APPS_MAX);
+    let is_own = |app: &str| app == id.as_str() || is_in_group(app, id.as_str());
+    status.problems.retain(|it| matches!(&it.subject, Some(Subject::App(app)) if is_own(app)));
+    status
 }
 
 /// The number of problems with each code, including the agents and apps that [`cluster_status`] leaves out.
@@ -103,7 +119,7 @@ pub fn problem_counts(
     facts: &LeaderFacts,
     now: Timestamp,
 ) -> BTreeMap<ProblemCode, u64> {
-    let (status, left_out) = status(state, tallies, facts, now, 0);
+    let (status, left_out) = status(state, None, tallies, facts, now, 0);
     let mut counts: BTreeMap<ProblemCode, u64> = ProblemCode::ALL.iter().map(|code| (*code, 0)).collect();
     for code in status.problems.iter().map(|problem| problem.code).chain(left_out) {
         *counts.entry(code).or_default() += 1;
@@ -114,6 +130,7 @@ pub fn problem_counts(
 /// Also returns the codes of the agents and apps that are not listed.
 fn status(
     state: &ClusterState,
+    only: Option<&AppId>,
     tallies: &mut InstanceTallies,
     facts: &LeaderFacts,
     local_time: Timestamp,
@@ -122,7 +139,7 @@ fn status(
     let (ineligible_agents, now) = (&facts.ineligible_agents, local_time.max(state.now));
     let mut status = ClusterStatus {
         index: state.index,
-        apps: state.apps.len(),
+        apps: state.apps_at(only).count(),
         deployments: state.deployments.len(),
         brake: BrakeStatus::of(state),
         lacks_recovery_key: state.data_key().is_some() && !state.has_recovery_key(),
@@ -132,8 +149,8 @@ fn status(
     status.problems.extend(facts.masters.iter().filter_map(KnownMaster::problem));
     let mut left_out = add_agents(&mut status, state, ineligible_agents);
     status.problems.extend(absent_data::problems(state, now));
-    let mut apps = health_from_tallies(state, tallies, None, now);
-    status.placeholder_cpus = placeholder_cpus(state, tallies);
+    let mut apps = health_from_tallies(state, tallies, only, now);
+    status.placeholder_cpus = placeholder_cpus(state, only, tallies);
     for app in &apps {
         status.instances.desired += app.desired;
         status.instances.ready += app.ready;
@@ -144,7 +161,7 @@ fn status(
     }
     apps.retain(|app| app.problem.is_some());
     apps.sort_by_key(|app| app.problem);
-    status.problems_left_out = left_out.len();
+    status.problems_left_out = if only.is_none() { left_out.len() } else { 0 };
     for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
         status.problems_left_out += usize::from(code.is_urgent_for_app());
         left_out.push(code);
@@ -154,11 +171,11 @@ fn status(
     }));
     status.problems.extend(notices::rolled_back_upgrades(state, now));
     status.problems.extend(memory_kills::problems(state, now));
-    status.problems.extend(notices::long_data_work(state, now));
+    status.problems.extend(notices::long_data_work(state, only, now));
     status.problems.extend(notices::failing_jobs(state, now));
     status.problems.extend(notices::agents_failing_starts(state, now));
-    status.problems.extend(other_problems(state, facts, local_time));
-    status.problems.extend(notices::apps_on_one_host(state, ineligible_agents, facts.strategy, now));
+    status.problems.extend(other_problems(state, only, facts, local_time));
+    status.problems.extend(notices::apps_on_one_host(state, only, ineligible_agents, facts.strategy, now));
     for problem in &mut status.problems {
         let agent = problem.agent_id.as_deref().and_then(|id| state.agents.get(&AgentId::new(id)));
         let name = agent.and_then(|row| name_for_address(row.machine_name(), &row.info.hostname));
@@ -167,12 +184,14 @@ fn status(
     (status, left_out)
 }
 
-fn placeholder_cpus(state: &ClusterState, tallies: &mut InstanceTallies) -> Option<f64> {
-    let services = state
-        .apps
-        .values()
-        .filter(|app| state.current(&app.id).is_some_and(|it| it.spec.has_placeholder_cpus()));
-    services.filter_map(|app| tallies.of_app(&app.id).cpus).reduce(Scalar::plus).map(Scalar::to_f64)
+fn placeholder_cpus(
+    state: &ClusterState,
+    only: Option<&AppId>,
+    tallies: &mut InstanceTallies,
+) -> Option<f64> {
+    let services =
+        state.apps_at(only).filter(|app| state.current(app).is_some_and(|it| it.spec.has_placeholder_cpus()));
+    services.filter_map(|app| tallies.of_app(app).cpus).reduce(Scalar::plus).map(Scalar::to_f64)
 }
 
 /// Returns the codes of the agents that are not listed.
@@ -276,19 +295,25 @@ fn app_problem(
 }
 
 /// Each source limits the number of its problems. For a token with a scope, `state` has only that scope.
-fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> Vec<Problem> {
+fn other_problems(
+    state: &ClusterState,
+    only: Option<&AppId>,
+    facts: &LeaderFacts,
+    now: Timestamp,
+) -> Vec<Problem> {
     let closed_ports = closed_port_notes(state, facts.closed_ports.clone()).into_iter();
     let closed_ports = closed_ports
         .map(|(app, note)| Problem::new(ProblemCode::ServicePortClosed, Subject::App(app.to_string()), note));
     let of_master = |code, message| Problem::new(code, Subject::Master(facts.local_master.clone()), message);
     let mut problems: Vec<Problem> = closed_ports.take(CLOSED_PORTS_MAX).collect();
-    let hosts = facts.ingresses.as_ref().map(|it| notices::unserved_hosts(state, it)).unwrap_or_default();
+    let hosts =
+        facts.ingresses.as_ref().map(|it| notices::unserved_hosts(state, only, it)).unwrap_or_default();
     let of_host = |(app, note): (AppId, String)| {
         Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
     };
     problems.extend(hosts.into_iter().map(of_host));
     problems.extend(machines::problems(state, &facts.agent_usage, &facts.masters));
-    problems.extend(udp_ports::problems(state));
+    problems.extend(udp_ports::problems(state, only));
     problems.extend(error_rates::problems(state, &facts.request_errors));
     problems.extend(notices::certificates(&facts.whole_state, state, now));
     problems.extend(notices::wrong_clocks(facts.clocks.clone()));
@@ -299,7 +324,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(settings::problems(state, facts));
     problems.extend(image_volumes::problems(state, &facts.whole_state));
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
-    problems.extend(volume_backups::problems(state, now));
+    problems.extend(volume_backups::problems(state, only, now));
     problems.extend(kept_volumes::problems(state));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));

@@ -161,8 +161,8 @@ pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<
     notices
 }
 
-pub(super) fn long_data_work(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
-    let notices = state.apps.iter().filter_map(|(app, _)| {
+pub(super) fn long_data_work(state: &ClusterState, only: Option<&AppId>, now: Timestamp) -> Vec<Problem> {
+    let notices = state.apps_at(only).filter_map(|app| {
         let message = state.describe_long_work(app, now)?;
         let problem = Problem::new(ProblemCode::LongDataWork, Subject::App(app.to_string()), message);
         Some(Problem { since: state.data_work_since(app).map(|at| at.to_string()), ..problem })
@@ -172,11 +172,12 @@ pub(super) fn long_data_work(state: &ClusterState, now: Timestamp) -> Vec<Proble
 
 pub(super) fn apps_on_one_host(
     state: &ClusterState,
+    only: Option<&AppId>,
     ineligible_agents: &IneligibleAgents,
     strategy: Strategy,
     now: Timestamp,
 ) -> Vec<Problem> {
-    let apps = state.apps.iter().filter_map(|(app, _)| Some((app, only_host(state, app, strategy)?)));
+    let apps = state.apps_at(only).filter_map(|app| Some((app, only_host(state, app, strategy)?)));
     let checked = apps.take((AGENT_CHECKS_MAX / state.agents.len().max(1)).max(NOTICES_MAX));
     let movable = checked.filter(|(app, host)| fits_on_other_host(state, app, host, ineligible_agents, now));
     let notices = movable.map(|(app, host)| {
@@ -270,7 +271,11 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
 }
 
 /// Apps with a host name that does not answer although instances may be ready.
-pub(super) fn unserved_hosts(state: &ClusterState, ingresses: &Ingresses) -> Vec<(AppId, String)> {
+pub(super) fn unserved_hosts(
+    state: &ClusterState,
+    only: Option<&AppId>,
+    ingresses: &Ingresses,
+) -> Vec<(AppId, String)> {
     let problem = |app: &AppId| {
         ingresses.hosts_of(state, app).into_iter().filter(|host| host.is_from_label).find_map(|host| {
             let problem = host.problem.filter(|problem| {
@@ -279,7 +284,7 @@ pub(super) fn unserved_hosts(state: &ClusterState, ingresses: &Ingresses) -> Vec
             Some((app.clone(), format!("host {}{} {}", host.host, host.path, problem.message)))
         })
     };
-    state.apps.iter().filter_map(|(app, _)| problem(app)).take(HOSTS_MAX).collect()
+    state.apps_at(only).filter_map(problem).take(HOSTS_MAX).collect()
 }
 
 /// The certificates in `state` for the hosts of the apps in `visible`.

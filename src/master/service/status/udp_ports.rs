@@ -10,8 +10,8 @@ const PROBLEMS_MAX: usize = 20;
 /// Web servers publish it for visitors, and its clients fall back to TCP.
 const HTTP3_PORT: u16 = 443;
 
-pub(super) fn problems(state: &ClusterState) -> Vec<Problem> {
-    state.apps.iter().filter_map(|(app, _)| problem(state, app)).take(PROBLEMS_MAX).collect()
+pub(super) fn problems(state: &ClusterState, only: Option<&AppId>) -> Vec<Problem> {
+    state.apps_at(only).filter_map(|app| problem(state, app)).take(PROBLEMS_MAX).collect()
 }
 
 fn problem(state: &ClusterState, app: &AppId) -> Option<Problem> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::{ParsedSchedule, Timestamp};
+use platformd_core::domain::{AppId, ParsedSchedule, Timestamp};
 use platformd_core::planner::volume_backups::is_backup_overdue;
 use platformd_core::responses::volume_backups::OpenFinding;
 use platformd_core::state::{BACKUP_STORE_KEY, BackupRecord, BackupSubject, ClusterState};
@@ -11,7 +11,7 @@ use platformd_core::state::{BACKUP_STORE_KEY, BackupRecord, BackupSubject, Clust
 /// Maximum number of problems of each kind.
 const PROBLEMS_MAX: usize = 20;
 
-pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+pub(super) fn problems(state: &ClusterState, only: Option<&AppId>, now: Timestamp) -> Vec<Problem> {
     let backups = &state.volume_backups;
     if !state.settings.contains(BACKUP_STORE_KEY) {
         return Vec::from_iter(missing_store(state));
@@ -42,7 +42,7 @@ pub(super) fn problems(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
             advice,
         )
     });
-    let of_hosts = state.apps.iter().filter_map(|(app, _)| {
+    let of_hosts = state.apps_at(only).filter_map(|app| {
         let spec = &state.current(app).filter(|current| current.spec.is_backed_up())?.spec;
         let message = format!(
             "{} of its host is in no backup; use a volume, or set backup.enabled to false if that is intended",
