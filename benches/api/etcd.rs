@@ -11,9 +11,6 @@ use serde_json::{Value, json};
 use crate::cluster::{Process, free_addresses, http_request, wait_until};
 use crate::load::{Load, Request, Samples};
 
-/// About the size of an app in the benchmark.
-const VALUE_BYTES: usize = 256;
-
 pub struct Etcd {
     leader: String,
     _members: Vec<Process>,
@@ -47,11 +44,11 @@ impl Etcd {
         Some(Self { leader: leader?, _members: started })
     }
 
-    /// Writes new keys. `first` is the number of the first key.
-    pub fn put(&self, load: &Load, first: usize) -> Samples {
-        let value = BASE64.encode([b'x'; VALUE_BYTES]);
+    /// Writes one key with each request.
+    pub fn put(&self, load: &Load, value: &str) -> Samples {
+        let value = BASE64.encode(value);
         load.run(&self.leader, move |number| {
-            let key = BASE64.encode(format!("/apps/{}", first + number));
+            let key = BASE64.encode(format!("keys/{number}"));
             let body = json!({"key": key, "value": value}).to_string();
             Request { method: "POST", path: "/v3/kv/put".to_owned(), body }
         })

@@ -32,14 +32,20 @@ pub struct Samples {
     pub took: Duration,
 }
 
+impl Samples {
+    /// Successful requests per second.
+    pub fn rate(&self) -> f64 {
+        self.latencies.len() as f64 / self.took.as_secs_f64()
+    }
+}
+
 impl fmt::Display for Samples {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = |percent: usize| {
             let last = self.latencies.len().saturating_sub(1);
             self.latencies.get(last * percent / 100).copied().unwrap_or(f64::NAN)
         };
-        let rate = self.latencies.len() as f64 / self.took.as_secs_f64();
-        write!(f, "{rate:>7.0}/s  p50 {:>6.2} ms  p99 {:>6.2} ms", at(50), at(99))?;
+        write!(f, "{:>7.0}/s  p50 {:>6.2} ms  p99 {:>6.2} ms", self.rate(), at(50), at(99))?;
         match self.sent - self.latencies.len() {
             0 => Ok(()),
             failed => write!(f, "  {failed} FAILED"),

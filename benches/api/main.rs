@@ -1,5 +1,5 @@
-//! Measures the API of three masters: creating apps and reading them, with few and with many apps. Runs the same
-//! number of clients against three etcd members, if `etcd` is installed.
+//! Measures the API of three masters: writing keys, and creating and reading apps, with few and with many apps. Writes the same
+//! keys to three etcd members, if `etcd` is installed.
 //!
 //! The apps have no instances, so that only the API, the planner and the log are measured. `--token` measures what a
 //! token costs instead (`token`).
@@ -29,6 +29,10 @@ use cluster::{Cluster, busy_us, cpu_us, wait_until};
 use etcd::Etcd;
 use load::{Load, Request, Samples};
 use serde_json::json;
+
+/// Below the limit of the store.
+const KEYS: usize = 50_000;
+const VALUE_BYTES: usize = 256;
 
 #[derive(Clone, Debug)]
 struct Flags {
@@ -113,8 +117,27 @@ impl Bench {
         let first = self.created;
         let what = format!("create apps, {} clients", load.clients);
         self.created += self.measure(&what, load, move |number| create(first + number)).sent;
-        if let Some(etcd) = &self.etcd {
-            println!("  {:<44} {}", format!("etcd: put, {} clients", load.clients), etcd.put(load, first));
+    }
+
+    /// In turns with etcd. A round overwrites the keys of the one before it with other values.
+    fn keys(&self) {
+        println!("\nwrites of keys");
+        let duration = Duration::from_secs(self.flags.seconds);
+        for (round, clients) in
+            [1, self.flags.clients, self.flags.clients, self.flags.clients].into_iter().enumerate()
+        {
+            let (load, value) =
+                (Load { clients, duration, requests: KEYS }, format!("{round:0VALUE_BYTES$}"));
+            let theirs = self.etcd.as_ref().map(|etcd| etcd.put(&load, &value));
+            let put = move |number| Request {
+                method: "PUT",
+                path: format!("/v1/kv/keys/{number}"),
+                body: value.clone(),
+            };
+            let ours = self.measure(&format!("put, {clients} clients"), &load, put);
+            if let Some(theirs) = theirs {
+                println!("  {:<44} {theirs}  ratio {:.2}", "etcd", ours.rate() / theirs.rate());
+            }
         }
     }
 
@@ -153,6 +176,8 @@ fn main() {
         println!("etcd: NOT RUN, because there is no program `etcd`");
     }
     let mut bench = Bench { cluster, leader, etcd, flags, created: 0 };
+    bench.keys();
+    bench.etcd = None;
     bench.creates(bench.flags.apps);
     let missing = bench.flags.apps.saturating_sub(bench.created);
     if missing > 0 {

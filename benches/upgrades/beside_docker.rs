@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, eventually, get, put};
 
-const INSTANCES: u64 = 20;
+const INSTANCES: u64 = 50;
 const REPLACEMENTS_MAX: usize = 15;
 const APP: &str = "/fleet";
 const PORT: &str = "8080/tcp";
@@ -68,6 +68,15 @@ pub fn run(image: &TestImage, command: &str, rounds: usize) {
     runtime.block_on(containers.stop(running));
 
     println!("\n| Start, and replacement of a task | Docker alone | platformd | Ratio |\n|---|---|---|---|");
+    let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+    for _ in 0..rounds {
+        upgrade(0);
+        let (started, took) = runtime.block_on(containers.start(INSTANCES));
+        runtime.block_on(containers.stop(started));
+        theirs.push(took);
+        ours.push(upgrade(INSTANCES));
+    }
+    print_row(&format!("start of {INSTANCES} containers"), &theirs, &ours);
     upgrade(1);
     let (mut theirs, mut killed, mut unhealthy) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..REPLACEMENTS_MAX.min(3 * rounds) {
