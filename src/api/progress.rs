@@ -264,17 +264,18 @@ fn facts(gate: &Gate<'_>, change: &Change, now: Timestamp) -> Facts {
 
 /// The instances without which an upgrade has succeeded, if they still have no agent.
 fn left_missing(state: &ClusterState, app: &AppId, ended: &EndedDeployment) -> usize {
-    let is_upgraded = ended.deployment.plan.upgraded_apps().any(|other| other == app);
-    if !is_upgraded || ended.outcome != DeploymentOutcome::Succeeded {
-        return 0;
-    }
     let lacks_agent_since = |row: &InstanceRow| match &row.task {
         _ if row.is_pending() => Some(row.pending_since),
         task => task.as_ref()?.unreachable_since,
     };
     let rows = state.app_instances(app).filter(|row| row.is_counted());
     // The replacement of an instance that was unreachable at the end is pending since later.
-    rows.filter(|row| lacks_agent_since(row).is_some_and(|at| at <= ended.at || row.task.is_none())).count()
+    let missing = rows
+        .filter(|row| lacks_agent_since(row).is_some_and(|at| at <= ended.at || row.task.is_none()))
+        .count();
+    // Last, since the plan may have thousands of apps.
+    let is_upgraded = || ended.deployment.plan.upgraded_apps().any(|other| other == app);
+    if missing > 0 && ended.outcome == DeploymentOutcome::Succeeded && is_upgraded() { missing } else { 0 }
 }
 
 /// Whether later changes have only scaled or restarted the app, and left it running. A release goes on while they change a

@@ -3,6 +3,7 @@
 //! Agent and shim communicate through files in the task's directory (`shim::records`). A restarted agent reads them to
 //! find its tasks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -178,7 +179,7 @@ impl ProcessDriver {
             return wait_for_run_record(dir).await;
         }
         let (tasks, task) = (self.settings.tasks.clone(), task.clone());
-        let find = move || Ok(find_shims(&tasks).into_iter().find(|shim| shim.task == task));
+        let find = move || Ok(find_shims(&tasks, &|other| *other == task).into_iter().next());
         Some(blocking(find).await.ok()??.run)
     }
 
@@ -477,7 +478,8 @@ fn list(tasks: &Path, agent: &AgentId) -> Result<Vec<TaskHandle>, DriverError> {
             })
         })
         .collect();
-    for shim in find_shims(tasks) {
+    let known: BTreeSet<TaskId> = found.iter().map(|handle| handle.task.clone()).collect();
+    for shim in find_shims(tasks, &|task| !known.contains(task)) {
         if found.iter().all(|handle| handle.task != shim.task) {
             let previous_agent = (shim.agent != *agent).then_some(shim.agent);
             found.push(TaskHandle { previous_agent, ..handle(&shim.task, Some(&shim.run)) });

@@ -102,8 +102,9 @@ impl OutputReader {
     /// Index of the stream with the earliest line. Prefers stdout on a tie.
     fn earliest(&mut self) -> io::Result<Option<usize>> {
         for (head, stream) in self.heads.iter_mut().zip(&mut self.streams) {
-            if head.is_none() {
+            if head.is_none() && !stream.is_at_end {
                 *head = stream.next_line(self.is_complete)?;
+                stream.is_at_end = head.is_none();
             }
         }
         let lines =
@@ -123,6 +124,7 @@ impl OutputReader {
 
     /// Returns an empty part if there is no more output yet.
     fn next_part(&mut self) -> io::Result<Vec<OutputLine>> {
+        self.streams.iter_mut().for_each(|stream| stream.is_at_end = false);
         let (mut part, mut bytes) = (Vec::new(), 0);
         while bytes < PART_BYTES
             && let Some(line) = self.next_line()?
@@ -143,6 +145,8 @@ struct StreamReader {
     joiner: LineJoiner,
     /// Joined but not returned yet.
     lines: VecDeque<OutputLine>,
+    /// It is not asked again before the next part. Each question opens files, and the other stream may have a million lines.
+    is_at_end: bool,
 }
 
 impl StreamReader {
@@ -153,7 +157,15 @@ impl StreamReader {
         let current = MarkedFile::open(&path)?;
         next_files.extend(current.filter(|file| next_files.iter().all(|other| other.inode != file.inode)));
         let (joiner, lines) = Default::default();
-        Ok(Self { path, is_stderr, file: next_files.pop_front(), next_files, joiner, lines })
+        Ok(Self {
+            path,
+            is_stderr,
+            file: next_files.pop_front(),
+            next_files,
+            joiner,
+            lines,
+            is_at_end: false,
+        })
     }
 
     /// Returns a last line without a line break only if the output `is_complete`.

@@ -20,9 +20,10 @@ pub(crate) struct RunningShim {
     pub(crate) run: RunRecord,
 }
 
-/// Finds the shims of tasks in the directory `tasks`, whether or not it still contains them.
-pub(crate) fn find_shims(tasks: &Path) -> Vec<RunningShim> {
-    all_pids().filter_map(|pid| find_shim(pid, tasks)).collect()
+/// Finds the shims of tasks in the directory `tasks`, whether or not it still contains them. Each one that `is_wanted`
+/// costs a pass over all processes.
+pub(crate) fn find_shims(tasks: &Path, is_wanted: &dyn Fn(&TaskId) -> bool) -> Vec<RunningShim> {
+    all_pids().filter_map(|pid| find_shim(pid, tasks, is_wanted)).collect()
 }
 
 /// The shims of the task in `dir`, whether or not they have started it.
@@ -38,10 +39,11 @@ fn dir_of_shim(pid: i32) -> Option<PathBuf> {
     }
 }
 
-fn find_shim(pid: i32, tasks: &Path) -> Option<RunningShim> {
+fn find_shim(pid: i32, tasks: &Path, is_wanted: &dyn Fn(&TaskId) -> bool) -> Option<RunningShim> {
     let dir = dir_of_shim(pid).filter(|dir| dir.parent() == Some(tasks))?;
+    let task = Some(TaskId::new(dir.file_name()?.to_str()?)).filter(is_wanted)?;
     let environment = Process::new(pid).and_then(|process| process.environ()).ok()?;
     let agent = AgentId::new(environment.get(OsStr::new(AGENT_VARIABLE))?.to_str()?);
     let run = RunRecord { shim: ProcessIdentity::find(pid)?, task: first_child_of(pid)? };
-    Some(RunningShim { task: TaskId::new(dir.file_name()?.to_str()?), agent, run })
+    Some(RunningShim { task, agent, run })
 }

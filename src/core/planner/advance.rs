@@ -190,7 +190,7 @@ impl StepPlanner<'_, '_> {
     fn scale(&mut self, action: &Action, app_version: &AppVersion) -> bool {
         let (state, app) = (self.state, &action.app);
         let app_instances = AppInstances::of(state, app);
-        let leftovers = self.leftovers(app, &app_instances);
+        let leftovers = self.leftovers(app_version, &app_instances);
         if !leftovers.is_empty() {
             self.decommission(app, leftovers, None, "belongs to a removed app with the same id");
             return false;
@@ -228,19 +228,22 @@ impl StepPlanner<'_, '_> {
     }
 
     fn are_new_serving(&self, app_instances: &AppInstances<'_>) -> bool {
-        let mut new = app_instances.counted.iter().filter(|row| row.version >= self.deployment.version);
+        // The latest is the most likely not to serve yet.
+        let mut new = app_instances.counted.iter().rev().filter(|row| row.version >= self.deployment.version);
         new.all(|row| serves(self.state, row) || self.state.has_tolerated_failure(row))
     }
 
     /// Instances of a removed app with the same id, if this deployment recreated the app.
-    fn leftovers(&self, app: &AppId, app_instances: &AppInstances<'_>) -> Vec<InstanceId> {
+    fn leftovers(&self, app_version: &AppVersion, app_instances: &AppInstances<'_>) -> Vec<InstanceId> {
+        let app = &app_version.app;
         let is_new =
             self.deployment.changes.iter().any(|change| change.app == *app && change.before.is_none());
+        let config = app_version.last_config_change;
         let rows = app_instances
             .counted
             .iter()
             .chain(&app_instances.inactive)
-            .filter(|row| is_new && self.state.is_outdated(row));
+            .filter(|row| is_new && row.version < config);
         rows.map(|row| row.id.clone()).collect()
     }
 }

@@ -20,8 +20,9 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
         _ => None,
     };
     spec.secret_revisions.clear();
+    let used = current.map(|current| current.spec.secret_names()).unwrap_or_default();
     for name in spec.secret_names() {
-        let user = current.filter(|current| current.spec.has_secret(&name));
+        let user = current.filter(|_| used.contains(&name));
         let revision_in = |version: &AppVersion| version.spec.secret_revisions.get(&name).copied();
         let has_seen =
             |index| source != SpecSource::Restarted && user.is_some_and(|it| index <= it.keys_index);

@@ -77,6 +77,14 @@ impl ClusterState {
 
     /// Whether the app has outdated instances that stay until a deployment replaces them.
     pub fn has_outdated_instances(&self, app: &AppId) -> bool {
-        self.app_instances(app).any(|row| row.goal == Goal::Running && !row.expunged && self.is_outdated(row))
+        self.outdated_instances(app).any(|row| row.goal == Goal::Running && !row.expunged)
+    }
+
+    /// Those that are [outdated](Self::is_outdated). Looks the app up once, which is most of the cost of asking each.
+    fn outdated_instances<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = &'a InstanceRow> {
+        let config = self.current(app).map(|current| current.last_config_change);
+        let is_outdated =
+            move |row: &&InstanceRow| config.map_or_else(|| self.is_outdated(row), |it| row.version < it);
+        self.app_instances(app).filter(is_outdated)
     }
 }

@@ -67,8 +67,12 @@ impl ClusterService {
             return Ok(());
         }
         let (state, names) = self.check_secrets(caller, secrets).await?;
+        let current = definitions.apps.iter().filter_map(|(app, _)| state.current(app));
+        let outdated = current.flat_map(|it| {
+            it.spec.secret_names().into_iter().filter(|name| state.keeps_earlier_secret(it, name))
+        });
+        let outdated: BTreeSet<String> = outdated.collect();
         for (name, (_, value)) in names.into_iter().zip(secrets) {
-            let mut users = definitions.apps.iter().filter_map(|(app, _)| state.current(app));
             if let Some(change) = self.secret_change(&state, &name, value)? {
                 definitions.secrets.push((name, change));
                 continue;
@@ -77,7 +81,7 @@ impl ClusterService {
             let change =
                 SecretChange::Set { value: self.keyring.seal_secret(&state, &name, value)?, same_as };
             // After a rollback, the same request tries the value again.
-            if users.any(|it| it.spec.has_secret(&name) && state.keeps_earlier_secret(it, &name)) {
+            if outdated.contains(&name) {
                 definitions.secrets.push((name, change));
             } else {
                 definitions.unchanged_secrets.push((name, change));

@@ -315,7 +315,7 @@ fn other_problems(
     problems.extend(machines::problems(state, &facts.agent_usage, &facts.masters));
     problems.extend(udp_ports::problems(state, only));
     problems.extend(error_rates::problems(state, &facts.request_errors));
-    problems.extend(notices::certificates(&facts.whole_state, state, now));
+    problems.extend(notices::certificates(&facts.whole_state, state, only, now));
     problems.extend(notices::wrong_clocks(facts.clocks.clone()));
     problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
     problems.extend(notices::unreachable_runs(state));

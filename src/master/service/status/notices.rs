@@ -288,8 +288,13 @@ pub(super) fn unserved_hosts(
 }
 
 /// The certificates in `state` for the hosts of the apps in `visible`.
-pub(super) fn certificates(state: &ClusterState, visible: &ClusterState, now: Timestamp) -> Vec<Problem> {
-    let hosts = host_statuses(state, visible.apps.iter().map(|(id, _)| id), now);
+pub(super) fn certificates(
+    state: &ClusterState,
+    visible: &ClusterState,
+    only: Option<&AppId>,
+    now: Timestamp,
+) -> Vec<Problem> {
+    let hosts = host_statuses(state, visible.apps_at(only), now);
     let problems = hosts.iter().filter(|status| status.needs_attention()).filter_map(|status| {
         let code = if status.expires_soon {
             ProblemCode::CertificateExpiring
