@@ -28,7 +28,7 @@ ln -s /busybox "$dir/image/bin/sh"
 for number in 1 2 3; do
     on "$number" dockerd >"$dir/dockerd-$number.out" 2>&1 &
     wait_for 90 "Docker answers on machine $number" on "$number" docker version
-    for version in $(seq 0 "${ROUNDS:-5}"); do
+    for version in 0 1; do
         tar -C "$dir/image" -c . | quietly on "$number" docker import --change "LABEL version=$version" - "web:$version"
     done
 done
@@ -69,21 +69,32 @@ upgrade_3() {
             Config: {$image, command: "/bin/sh", args: ["-c", $cmd], ports: ["http"]}}]}]}}' |
         on 3 curl -fsS --json @- localhost:4646/v1/jobs
 }
-runs_only() { # runs_only MACHINE VERSION
+remove_1() { on 1 curl -fsS -X DELETE 'localhost:8080/v2/apps/web?force=true'; }
+remove_2() { on 2 docker service rm web; }
+remove_3() { on 3 curl -fsS -X DELETE 'localhost:4646/v1/job/web?purge=true'; }
+runs_only() { # runs_only MACHINE VERSION COUNT
     curl -fsS --unix-socket "$dir/machine-$1/run/docker.sock" http://docker/containers/json |
-        jq -e --arg version "$2" '[.[].Labels.version] == [range(6) | $version]'
+        jq -e --arg version "$2" --argjson count "$3" '[.[].Labels.version] == [range($count) | $version]'
 }
 
-for round in $(seq 0 "${ROUNDS:-5}"); do
+# Only one tool has containers at a time, because the checks of Swarm keep a core busy.
+for round in $(seq "${ROUNDS:-5}"); do
     for turn in 0 1 2; do
-        number=$((1 + (round + turn) % 3)) start=${EPOCHREALTIME//[.,]/}
-        quietly "upgrade_$number" "$round"
-        wait_for 120 "${tools[number]} runs version $round" runs_only "$number" "$round"
+        number=$((1 + (round + turn) % 3))
+        quietly "upgrade_$number" 0
+        wait_for 120 "${tools[number]} runs the old version" runs_only "$number" 0 6
+        # Time for the first deployment to become healthy, and to end.
+        sleep 4
+        start=${EPOCHREALTIME//[.,]/}
+        quietly "upgrade_$number" 1
+        wait_for 120 "${tools[number]} runs the new version" runs_only "$number" 1 6
         milliseconds=$(((${EPOCHREALTIME//[.,]/} - start) / 1000))
         echo "round $round, ${tools[number]}: $milliseconds ms" >&2
-        [ "$round" = 0 ] || echo "$milliseconds" >>"$dir/times-$number"
-        # The tool removes its old containers meanwhile.
-        sleep 4
+        echo "$milliseconds" >>"$dir/times-$number"
+        quietly "remove_$number"
+        wait_for 120 "${tools[number]} runs nothing" runs_only "$number" 1 0
+        # The tool removes its containers meanwhile.
+        sleep 2
     done
 done
 

@@ -186,8 +186,13 @@ async fn follow_all(
             let problem =
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            // `wait` also follows a deployment that has ended, while its instances are not ready.
+            let may_have_ended = |it: &Followed| {
+                it.change.deployment.is_empty()
+                    || (origin == Origin::Earlier && it.progress.upgrade.is_none())
+            };
             let next = match unfinished().next() {
-                Some(first) if unfinished().all(|it| it.change.deployment.is_empty()) => {
+                Some(first) if unfinished().all(may_have_ended) => {
                     format!("'platformd explain {}' says more", first.change.app)
                 }
                 _ => "the deployment continues".to_owned(),

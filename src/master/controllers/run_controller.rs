@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{Controller, ControllerError, LeaderStore};
+use platformd_core::state::ClusterState;
 
 /// First backoff after a proposal that failed or had no effect. Doubles each time.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -22,6 +23,9 @@ const THROTTLE_MIN: Duration = Duration::from_millis(100);
 
 /// Longest pause after a pass. It bounds how long a change waits to be processed.
 const THROTTLE_MAX: Duration = Duration::from_secs(2);
+
+/// Longest pause for each app, job, agent and instance. In a small cluster, a long pass only means that the machine was busy.
+const THROTTLE_PER_ROW: Duration = Duration::from_micros(100);
 
 /// Most log entries concern few controllers. One that finds nothing to do in many passes in quick succession runs only once
 /// per interval, until it proposes something or the entries become rare again.
@@ -94,7 +98,10 @@ pub(super) async fn run_controller(
         if retries > 0 && back_off(retries, &ended).await {
             return;
         }
-        if controller.scans_everything() && throttle(compute_time, &ended).await {
+        if controller.scans_everything()
+            && let Some(pause) = throttle(compute_time, rows(&store.snapshot().0))
+            && tokio::time::timeout(pause, ended.cancelled()).await.is_ok()
+        {
             return;
         }
         let pause = idle_passes.record(store.proposed_entries() == entries_before, Instant::now());
@@ -135,15 +142,28 @@ async fn back_off(retries: u32, ended: &CancellationToken) -> bool {
     tokio::time::timeout(wait, ended.cancelled()).await.is_ok()
 }
 
-/// Returns whether the term ended during the wait.
-async fn throttle(compute_time: Duration, ended: &CancellationToken) -> bool {
-    let throttle = compute_time.saturating_mul(THROTTLE_FACTOR).min(THROTTLE_MAX);
-    throttle >= THROTTLE_MIN && tokio::time::timeout(throttle, ended.cancelled()).await.is_ok()
+fn rows(state: &ClusterState) -> usize {
+    state.apps.len() + state.jobs.len() + state.agents.len() + state.instances.len()
+}
+
+/// The pause after a pass.
+fn throttle(compute_time: Duration, rows: usize) -> Option<Duration> {
+    let max = THROTTLE_PER_ROW.saturating_mul(u32::try_from(rows).unwrap_or(u32::MAX)).min(THROTTLE_MAX);
+    Some(compute_time.saturating_mul(THROTTLE_FACTOR).min(max)).filter(|pause| *pause >= THROTTLE_MIN)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slow_pass_causes_a_pause_only_in_a_large_cluster() {
+        let millis = Duration::from_millis;
+        assert_eq!(throttle(millis(500), 20), None);
+        assert_eq!(throttle(millis(4), 100_000), None);
+        assert_eq!(throttle(millis(10), 100_000), Some(millis(190)));
+        assert_eq!(throttle(millis(500), 100_000), Some(THROTTLE_MAX));
+    }
 
     #[test]
     fn pauses_only_after_many_idle_passes_in_quick_succession() {

@@ -77,10 +77,12 @@ async fn lists_problems_of_one_group_however_many_other_apps_have_some() {
         let statuses = vec![(api.run(&app, "a1").remove(0), failed)];
         api.record(Command::RecordStatuses { agent: AgentId::new("a1"), statuses });
     }
+    api.patch("/v2/apps/shopping", json!({"instances": 2})).await.expect_status(200);
     for id in ["/shop", "/shop/web"] {
         let status = api.get(&format!("/v1/status?app={id}")).await.expect_status(200).json();
         let apps = Vec::from_iter(status["problems"].as_array().unwrap().iter().map(|it| it["app"].as_str()));
         assert_eq!((apps, &status["apps"]), (vec![Some("/shop/web")], &json!(1)), "{status}");
+        assert_eq!(status["deployments"], 0);
     }
     api.get("/v1/status?app=/none").await.expect_status(404);
 }

@@ -20,6 +20,7 @@ mod udp_ports;
 mod volume_backups;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use self::closed_ports::closed_port_notes;
 pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname};
@@ -42,7 +43,7 @@ use platformd_core::planner::unready_reason;
 use platformd_core::policy::gate::Gate;
 pub use platformd_core::responses::agents::summarize_hostnames;
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
-use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
+use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow};
 
 /// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
 const EXPLAINED_APPS_MAX: usize = 20;
@@ -52,8 +53,7 @@ const AGENT_PROBLEMS_MAX: usize = 20;
 const CLOSED_PORTS_MAX: usize = 20;
 
 /// Computes the status of the whole cluster from its state, as this master sees it now. May take long.
-pub type StatusSource =
-    std::sync::Arc<dyn Fn(&ClusterState, &mut InstanceTallies) -> ClusterStatus + Send + Sync>;
+pub type StatusSource = Arc<dyn Fn(&ClusterState, &mut InstanceTallies) -> ClusterStatus + Send + Sync>;
 
 /// What a master knows besides the state that the caller may see. A standby knows only a part of it.
 pub struct LeaderFacts {
@@ -70,7 +70,7 @@ pub struct LeaderFacts {
     pub ingresses: Option<Ingresses>,
     pub request_errors: RequestErrors,
     pub masters: Vec<KnownMaster>,
-    pub agent_usage: BTreeMap<AgentId, std::sync::Arc<MachineUsage>>,
+    pub agent_usage: BTreeMap<AgentId, Arc<MachineUsage>>,
     pub lacking_blobs: Vec<LackingBlobs>,
     /// The address of the API and the current time of each master whose clock is known.
     pub clocks: Vec<(String, Timestamp)>,
@@ -97,7 +97,7 @@ pub fn cluster_status(
     status(state, None, tallies, facts, now, EXPLAINED_APPS_MAX).0
 }
 
-/// As [`cluster_status`], with the numbers of apps and instances and the problems of one app or group. The limits of the lists
+/// As [`cluster_status`], with the numbers of apps, instances and deployments and the problems of one app or group. The limits of the lists
 /// then count only its apps.
 pub fn status_of_apps(
     state: &ClusterState,
@@ -108,6 +108,8 @@ pub fn status_of_apps(
     let (mut status, _) =
         status(state, Some(id), &mut InstanceTallies::default(), facts, now, EXPLAINED_APPS_MAX);
     let is_own = |app: &str| app == id.as_str() || is_in_group(app, id.as_str());
+    let has_own = |row: &&Arc<DeploymentRow>| state.apps_at(Some(id)).any(|app| row.touches(app));
+    status.deployments = state.deployments.values().filter(has_own).count();
     status.problems.retain(|it| matches!(&it.subject, Some(Subject::App(app)) if is_own(app)));
     status
 }
