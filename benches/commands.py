@@ -5,7 +5,7 @@
 
 A cluster of N apps has a port for each, N keys, and a tenth as many jobs, secrets and running processes. Its apps are stopped at
 first, and pending at the end. Commands on "shop" are about a project of five services with 100 secret variables. The figures are
-the CPU time of the command, the master, the agent and its proxy together, as medians. Needs Linux, and `ulimit -Hn` above N times the cores.
+the CPU time of the command, the master, the agent and its proxy together, as medians. Needs Linux, and `ulimit -Hn` above 2 N for each core.
 """
 
 import argparse
