@@ -19,7 +19,7 @@ use super::output::screen::{Progress, Screen};
 use super::{ExitError, FollowFlags, exit_code};
 use crate::images::describe_pull;
 use crate::output::{now, print};
-use platformd_core::api_types::deployments::{AppDeployment, Upgrade};
+use platformd_core::api_types::deployments::{AppDeployment, DeploymentStatus, Upgrade};
 use platformd_core::api_types::failure::FailedTask;
 use platformd_core::api_types::progress::{
     self, CHANGES_MAX, ChangeProgress, DETAILED_MAX, NoteCode, Outcome, ProgressRequest, WAIT_MILLIS_MAX,
@@ -187,15 +187,16 @@ async fn follow_all(
                 problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             // `wait` also follows a deployment that has ended, while its instances are not ready.
-            let may_have_ended = |it: &Followed| {
-                it.change.deployment.is_empty()
-                    || (origin == Origin::Earlier && it.progress.upgrade.is_none())
-            };
-            let next = match unfinished().next() {
-                Some(first) if unfinished().all(may_have_ended) => {
-                    format!("'platformd explain {}' says more", first.change.app)
+            let id = unfinished().map(|it| &it.change.deployment).find(|id| !id.is_empty());
+            let continues = match id {
+                Some(id) if origin == Origin::Earlier => {
+                    crate::apps::deployment(master, id).await.status == DeploymentStatus::Running
                 }
-                _ => "the deployment continues".to_owned(),
+                id => id.is_some(),
+            };
+            let next = match unfinished().next().filter(|_| !continues) {
+                Some(first) => format!("'platformd explain {}' says more", first.change.app),
+                None => "the deployment continues".to_owned(),
             };
             let text = format!("not done after {} s{why}; {next}", limit.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
