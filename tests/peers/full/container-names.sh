@@ -106,7 +106,10 @@ member='"resources": {"cpus": 0.1, "mem": 32}, "image": {"kind": "DOCKER", "id":
 member+=', "exec": {"command": {"shell": "exec sleep 1000"}}'
 call POST /v2/pods '{"id": "/pod", "networks": [{"mode": "container/bridge"}],
     "containers": [{"name": "a", '"$member"'}, {"name": "b", '"$member"'}]}'
-pod_containers() { docker ps -q --filter label=platformd.app=/pod; }
+# Without the container that holds the pod's network.
+pod_containers() {
+    docker ps --filter label=platformd.app=/pod --format '{{.ID}} {{.Label "platformd.task"}}' | awk '!/_network$/ { print $1 }'
+}
 has_pod() { [ "$(pod_containers | wc -l)" = 2 ]; }
 wait_for 60 "the pod runs" has_pod
 check "$(container bridged)" 172.17.0.1

@@ -129,7 +129,7 @@ ann settings set trusted-networks none
 
 lists() { ann status | grep -F "$1"; }
 on 4 env PATH="$dir/bin:/usr/bin" systemctl restart platformd-agent.service
-wait_for 30 "status warns without nft" lists "agent 198.51.100.4: assigned-ports does not work here"
+wait_for 30 "status warns without nft" lists "(198.51.100.4): assigned-ports does not work here"
 ann restart web >/dev/null || fail "a task did not start without nft"
 echo "ok: without nft, tasks start and status warns"
 on 4 systemctl restart platformd-agent.service
@@ -137,7 +137,7 @@ on 4 systemctl restart platformd-agent.service
 cp -a /etc/ufw /etc/default "$dir/machine-4/etc"
 on 4 ufw --force enable >/dev/null
 on 4 systemctl restart platformd-agent.service
-wait_for 90 "status names an agent behind a firewall" lists "agent 198.51.100.4: is connected, but cannot be reached"
+wait_for 90 "status names an agent behind a firewall" lists "(198.51.100.4): is connected, but cannot be reached"
 rules=$(doctor 4 | sed -n "s/.*fix: run '\(ufw [^']*\)'.*/\1/p")
 echo "doctor advises: $rules"
 on 4 sh -ec "${rules//CLUSTER_NETWORK/198.51.100.0/24}" >/dev/null
