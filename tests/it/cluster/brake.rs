@@ -118,6 +118,9 @@ fn names_of_apps_that_the_backup_lacks_resolve_until_the_release() {
     let (app, port) = web(1);
     apply(&cluster.http[0], "/new", &app);
     wait_for_addresses(&first_dns, "new", &HOSTS[..1]);
+    // Names and routes reach the agent separately.
+    let request = || get(&format!("{}:{port}", HOSTS[0]), "/").map(|it| it.status);
+    eventually("the service port answers", || request().filter(|status| *status == 200));
 
     cluster.wipe_master(0);
     run(&cluster, &["backup", "restore", &backup, "--data-dir", &cluster.data_dir("master0")]);
@@ -130,14 +133,12 @@ fn names_of_apps_that_the_backup_lacks_resolve_until_the_release() {
     servers.iter().for_each(|server| wait_for_addresses(server, "new", &HOSTS[..1]));
     let passing = cluster.ask("/v1/health/service/new?passing").unwrap().json();
     assert_eq!(passing.as_array().unwrap().len(), 1, "{passing}");
-    assert_eq!(get(&format!("{}:{port}", HOSTS[0]), "/").unwrap().status, 200);
+    assert_eq!(request(), Some(200));
     let difference = "  /new: is not in the restored state; the release stops 1 task\n";
     let status = run(&cluster, &["status"]);
     assert!(status.contains(difference), "{status}");
 
     assert_eq!(run(&cluster, &["brake", "release"]), format!("Released the brake.\n{difference}"));
     servers.iter().for_each(|server| wait_for_addresses(server, "new", &[]));
-    eventually("the service port is closed", || {
-        get(&format!("{}:{port}", HOSTS[0]), "/").is_none().then_some(())
-    });
+    eventually("the service port is closed", || request().is_none().then_some(()));
 }
