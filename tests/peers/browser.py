@@ -19,6 +19,24 @@ SECONDS_MAX = 60
 HEALTHY = "//h1[.='web']/following-sibling::*"
 RUNNING = "//main//tbody[count(tr)=3 and count(tr[td='healthy'])=3]"
 
+# Cancels the next click if it lands beside the element. Answers that arrive move elements after the driver has aimed.
+AIM = """
+if (!('aim' in window)) addEventListener('click', (event) => {
+    if (!event.isTrusted || !window.aim) return;
+    if (window.aim.contains(event.target)) { window.aim = null; return; }
+    event.preventDefault();
+    event.stopImmediatePropagation();
+}, true);
+// The driver chooses an option without a position.
+window.aim = arguments[0].nodeName === 'OPTION' ? null : arguments[0];
+"""
+HAS_MISSED = "const { aim } = window; if (aim) window.aim = null; return Boolean(aim)"
+# Messages come first, because the summary of a failed run has only the start of a line.
+SHOWN = """
+const messages = document.querySelectorAll('dialog[open], [role=alert], [role=status]');
+return [...messages, document.body].map((it) => it.innerText).filter(Boolean).join(' | ');
+"""
+
 
 def send(method, url, body=None):
     data = None if body is None else json.dumps(body).encode()
@@ -43,6 +61,9 @@ class Browser:
 
     def call(self, method, path, body=None):
         return send(method, self.url + path, body)["value"]
+
+    def run(self, script, *arguments):
+        return self.call("POST", "/execute/sync", {"script": script, "args": arguments})
 
     def devtools(self, command, parameters):
         return self.call("POST", "/goog/cdp/execute", {"cmd": command, "params": parameters})
@@ -78,8 +99,7 @@ class Browser:
                     raise
             time.sleep(0.1)
         self.save("failure")
-        shown = self.call("POST", "/execute/sync", {"script": "return document.body.innerText", "args": []})
-        print("the page shows:", " ".join(shown.split())[:1500], flush=True)
+        print("the page shows:", " ".join(self.run(SHOWN).split())[:1500], flush=True)
         raise SystemExit(f"error: {'missing' if is_there else 'still there'} after {seconds} s: {path}; see failure.png")
 
     def text(self, text, **options):
@@ -87,13 +107,19 @@ class Browser:
 
     def click(self, path):
         deadline = time.monotonic() + SECONDS_MAX
-        while True:
+        while time.monotonic() < deadline:
+            element = self.wait(path)
             try:
-                return self.call("POST", f"/element/{self.wait(path)}/click", {})
+                self.run(AIM, {ELEMENT: element})
+                self.call("POST", f"/element/{element}/click", {})
             except RuntimeError as error:
                 # The page has just replaced the element.
-                if "stale element" not in str(error) or time.monotonic() > deadline:
+                if "stale element" not in str(error):
                     raise
+                continue
+            if not self.run(HAS_MISSED):
+                return
+        raise SystemExit(f"error: no click has reached {path} in {SECONDS_MAX} s")
 
     def press(self, text, within="//main"):
         self.click(f"{within}//*[self::a or self::button][not(@disabled)][starts-with(normalize-space(), {json.dumps(text)})]")
@@ -268,7 +294,7 @@ def take_screenshots(browser, master):
             browser.wait("//main//h1")
             browser.call("POST", "/execute/async", {"script": "setTimeout(arguments[0], 500)", "args": []})
             browser.save(f"{theme}-{page.removeprefix('#/').replace('/', '-').replace('?q=', '')}")
-            width_used = browser.call("POST", "/execute/sync", {"script": "return document.documentElement.scrollWidth", "args": []})
+            width_used = browser.run("return document.documentElement.scrollWidth")
             if width_used > width:
                 raise SystemExit(f"error: {page} is {width_used} px wide on a screen of {width} px")
     print("every page fits a phone")

@@ -138,6 +138,13 @@ def edit_only_what_changed(browser, master, send):
     browser.text("has a line without =")
     assert not browser.find(DEPLOY)
 
+    # The master's answer arrives while the user reaches for a button.
+    open_form(PROCESS)
+    browser.text("would start now")
+    top = "return document.querySelector('aside .buttons').offsetTop"
+    tops = [browser.run(top), browser.run(f"document.querySelector('aside .outlook').textContent = ''; {top}")]
+    assert tops[0] == tops[1], f"the preview moves the buttons: {tops}"
+
     open_form(PROCESS)
     append_variable("MINE=1")
     send("PATCH", f"{master}/v2/apps{PROCESS['id']}", {"env": {**definition(PROCESS)["env"], "THEIRS": "1"}})
@@ -161,8 +168,6 @@ def name_volumes_before_deletion(browser, master, send):
     browser.open(f"{master}/ui/#/agents/{volume['agent']}")
     browser.text("1 of /edit/db. The persistent volumes are on this agent")
     browser.open(f"{master}/ui/#/apps/edit/db?tab=edit")
-    # The preview arrives later and moves the buttons, so a click before it can miss.
-    browser.text("would start now")
     browser.press("Delete app")
     browser.wait(named)
     browser.save("delete-volumes")

@@ -48,10 +48,6 @@ class Master:
         return base64.b64encode(data).decode()
 
 
-def script(browser, text):
-    return browser.call("POST", "/execute/sync", {"script": text, "args": []})
-
-
 def log_in(browser, secret, name=""):
     browser.fill("User", name)
     browser.fill("Token or password", secret)
@@ -65,7 +61,7 @@ def expect_user(browser, name, role):
 def log_out(browser):
     browser.press("Log out", within="//nav")
     browser.wait(f"{LOGIN}//h1")
-    assert script(browser, "return sessionStorage.length + localStorage.length + document.cookie.length") == 0
+    assert browser.run("return sessionStorage.length + localStorage.length + document.cookie.length") == 0
 
 
 def expect_no_controls(browser, master, pages, labels):
@@ -86,7 +82,7 @@ def expect_download(browser, path, part):
 
 
 def expect_no_token_in_urls(browser, token):
-    urls = script(browser, "return [location.href, ...performance.getEntriesByType('resource').map((it) => it.name)]")
+    urls = browser.run("return [location.href, ...performance.getEntriesByType('resource').map((it) => it.name)]")
     assert any("/v1/status" in url for url in urls), urls
     assert token not in "".join(urls) + browser.call("GET", "/source")
 
@@ -131,7 +127,7 @@ def use_viewer(browser, master, directory):
     browser.press("Output")
     browser.wait("//dialog//pre[contains(., 'report is done')]")
     browser.save("job-output")
-    task = script(browser, "return document.querySelector('dialog [data-name]').dataset.name")
+    task = browser.run("return document.querySelector('dialog [data-name]').dataset.name")
     expect_download(browser, directory / task, "report is done")
     browser.press("Close", within="//dialog")
     browser.open(f"{master.url}/ui/#/api")
@@ -139,7 +135,7 @@ def use_viewer(browser, master, directory):
 
     browser.open(f"{master.url}/ui/#/apps/shop/web?tab=logs")
     browser.wait("//main//*[@role='log'][contains(., 'tick')]")
-    last = script(browser, "return document.querySelector('.lines').lastChild.textContent")
+    last = browser.run("return document.querySelector('.lines').lastChild.textContent")
     browser.text(f"tick {int(last.split()[-1]) + 3}")
     browser.save("viewer")
     expect_no_token_in_urls(browser, token)
@@ -174,7 +170,7 @@ def use_deployer(browser, master):
     browser.wait(f"{LOGIN}//*[@role='alert'][normalize-space()]")
     assert not browser.find("//main//h1")
     # The browser lists a response when it has ended, as the stream of a revoked token does.
-    streams = script(browser, "return performance.getEntriesByType('resource').filter((it) => it.name.endsWith('/v1/events'))")
+    streams = browser.run("return performance.getEntriesByType('resource').filter((it) => it.name.endsWith('/v1/events'))")
     assert any(it["responseStatus"] == 200 for it in streams), streams
     log_in(browser, master.token("ci", "deployer"))
     browser.wait("//main//pre[contains(., 'green')]")
@@ -196,7 +192,7 @@ def release_brake(browser, master):
     browser.use_theme("dark")
     browser.resize(390, 844)
     browser.save("brake-phone")
-    assert script(browser, "return document.documentElement.scrollWidth") <= 390
+    assert browser.run("return document.documentElement.scrollWidth") <= 390
     browser.press("Release the brake")
     browser.press("Release", within="//dialog")
     browser.text("The brake is on", is_there=False)

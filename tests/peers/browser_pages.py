@@ -13,7 +13,7 @@ import time
 import urllib.request
 
 from browser import SECONDS_MAX, Browser, send
-from browser_login import expect_download, script
+from browser_login import expect_download
 
 HOSTILE = "<img src=x onerror=document.title='broken'>"
 SAMPLE_APP = f"exec {sys.executable} -B {pathlib.Path(__file__).with_name('sample_app.py').resolve()}"
@@ -45,9 +45,9 @@ class Pages(Browser):
             self.use_theme("dark" if look == "dark" else "light")
             self.call("POST", "/execute/async", {"script": "requestAnimationFrame(() => setTimeout(arguments[0]))", "args": []})
             self.save(f"{look}-{name}")
-            used = script(self, "return Math.max(...[...document.querySelectorAll('html, main')].map((it) => it.scrollWidth))")
+            used = self.run("return Math.max(...[...document.querySelectorAll('html, main')].map((it) => it.scrollWidth))")
             assert used <= width, f"{name} is {used} px wide on a screen of {width} px"
-        assert not script(self, "return document.querySelector('img')") and self.call("GET", "/title") != "broken", name
+        assert not self.run("return document.querySelector('img')") and self.call("GET", "/title") != "broken", name
 
 
 def until(what, condition):
@@ -169,7 +169,7 @@ def create_job(pages):
 
 
 def read_logs(pages, downloads):
-    shown = lambda: script(pages, "return [...document.querySelectorAll('.lines > :not([hidden])')]"
+    shown = lambda: pages.run("return [...document.querySelectorAll('.lines > :not([hidden])')]"
                                   ".map((it) => [it.firstChild.title, ...[...it.children].slice(1).map((part) => part.textContent)])")
     pages.go("apps/shop/worker?tab=logs")
     pages.text("Shows 16 lines")
@@ -250,7 +250,7 @@ def read_graphs(pages):
     pages.go("apps/shop/web?tab=graphs&range=recent")
     for title in ["Requests per second", "Response time", "CPUs", "Memory"]:
         pages.wait(f"//main//figcaption[h3='{title}'][span/b != '–']")
-    until("a line", lambda: script(pages, "return document.querySelector('.graphs .series').getAttribute('d').includes('L')"))
+    until("a line", lambda: pages.run("return document.querySelector('.graphs .series').getAttribute('d').includes('L')"))
     pages.text("Created: /shop/web")
     print("draws graphs")
 
@@ -267,7 +267,7 @@ def watch_bad_canary(pages):
     pages.go("overview")
     pages.wait("//main//*[@class='problems']//div[b='/shop/web'][contains(., 'requests')]")
     pages.wait("//main//*[@class='problems']//div[b='shop.backup']")
-    until("the list of the server", lambda: script(pages, "return document.querySelectorAll('.problems li').length")
+    until("the list of the server", lambda: pages.run("return document.querySelectorAll('.problems li').length")
           == sum(not it.get("isTransient") for it in pages.api("GET", "/v1/status")["problems"]))
     pages.look("overview")
     pages.press("Cancel")
@@ -414,7 +414,7 @@ def switch_datacenters(pages):
     pages.api("POST", "/v1/datacenters/dc2/disconnect")
     pages.call("POST", "/refresh", {})
     pages.text("No connection to dc2")
-    assert not any(script(pages, "return [...document.querySelectorAll('nav .count')].map((it) => it.textContent)"))
+    assert not any(pages.run("return [...document.querySelectorAll('nav .count')].map((it) => it.textContent)"))
     pages.look("unreachable-datacenter")
     pages.click("//nav//option[.='dc1']")
     pages.text("worker")

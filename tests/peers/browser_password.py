@@ -17,7 +17,7 @@ def visit(url):
     except RuntimeError as error:
         assert "ERR_INVALID_AUTH_CREDENTIALS" in str(error), error
     script = "return [location.origin + location.pathname, document.body?.innerText ?? '']"
-    location, text = browser.call("POST", "/execute/sync", {"script": script, "args": []})
+    location, text = browser.run(script)
     return location, "hello from" in text
 
 

@@ -7,7 +7,6 @@ import os
 import sys
 
 from browser import Browser
-from browser_login import script
 
 
 def look(browser, name):
@@ -15,9 +14,9 @@ def look(browser, name):
         browser.resize(width, 900)
         browser.call("POST", "/execute/async", {"script": "requestAnimationFrame(() => setTimeout(arguments[0]))", "args": []})
         browser.save(f"{width}-{name}")
-        used = script(browser, "return Math.max(...[...document.querySelectorAll('html, main')].map((it) => it.scrollWidth))")
+        used = browser.run("return Math.max(...[...document.querySelectorAll('html, main')].map((it) => it.scrollWidth))")
         assert used <= width, f"{name} is {used} px wide on a screen of {width} px"
-    assert not script(browser, "return document.querySelector('img')"), name
+    assert not browser.run("return document.querySelector('img')"), name
 
 
 def use_project(browser):

@@ -13,7 +13,7 @@ import sys
 import urllib.request
 
 from browser import SECONDS_MAX, Browser
-from browser_login import LOGIN, Master, expect_user, script
+from browser_login import LOGIN, Master, expect_user
 
 PASSWORD = "password"
 
@@ -128,7 +128,7 @@ def sign_on_in_terminal(terminal, browser, master, provider):
         provider.log_in(browser, "bob")
         browser.wait("//input[@id='code']")
         browser.save("code")
-        output = login.communicate(script(browser, "return document.getElementById('code').value") + "\n", SECONDS_MAX)[0]
+        output = login.communicate(browser.run("return document.getElementById('code').value") + "\n", SECONDS_MAX)[0]
     assert login.returncode == 0, output
 
 

@@ -9,7 +9,6 @@ import threading
 import time
 import urllib.request
 
-from browser_login import script
 from browser_pages import Pages, until
 
 HELLO = "exec /proc/$PPID/exe hello"
@@ -52,7 +51,7 @@ def start_apps(pages):
 def wait_for_graphs(pages):
     count = "return document.querySelector('.graphs .series')?.getAttribute('d').split('L').length"
     for points in range(2, POINTS_MIN + 1):
-        until("the graphs have another point", lambda points=points: (script(pages, count) or 0) >= points)
+        until("the graphs have another point", lambda points=points: (pages.run(count) or 0) >= points)
 
 
 def main():

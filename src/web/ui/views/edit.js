@@ -110,17 +110,17 @@ export const editTab = {
     const isJson = route.query.get('as') === 'json', { method, path, body, isChanged, conflicts } = toRequest(data, currentDefinition(data, app)), id = app?.id ?? data.draft.id;
     const problem = conflicts.length ? `Somebody else has changed ${conflicts.join(', ')} meanwhile. Reset, and edit again.` : data.problem;
     const canSave = !data.errors.length && !problem && isChanged, shown = Object.keys(FIELDS).filter((name) => FIELDS[name].isFor?.(data.base, !app) ?? true);
-    // A new key after a reset: typed text would outlive new values.
+    // A new key after a reset: typed text would outlive new values. The buttons come first, so that no answer moves them.
     return html`<div class="edit" key="edit-${data.revision}">
       <section><div class="choice" role="group" aria-label="Edit as">${queryButton('as', '', 'Form', !isJson)}${queryButton('as', 'json', 'JSON', isJson)}</div>
         ${!app && may('admin') && html`<div class="choice" role="group" aria-label="What to run">${Object.keys(NEW_APPS).map((kind) => html`<button data-do="chooseKind" data-kind="${kind}" aria-pressed="${String(isContainer(data.draft) === (kind === 'container'))}">${kind === 'container' ? 'Container' : 'Command'}</button>`)}</div>`}
         ${isJson ? jsonView(data) : html`<div class="form">${shown.map((name) => fieldView(name, data))}</div>
           ${data.errors.filter((error) => !shown.some((name) => FIELDS[name].path(data.base) === error.path)).map((error) => html`<p class="problem">${error.path} ${error.errors.join(', ')}</p>`)}`}</section>
-      <aside><h2>${app ? 'Your changes' : 'What will happen'}</h2>
+      <aside><div class="buttons"><button class="primary" data-do="saveApp" data-id="${id}" ${!canSave && html`disabled`}>${app ? 'Deploy' : 'Create app'}</button>${app && html`<button data-do="resetDraft">Reset</button>`}
+        ${app && html`<button class="quiet" data-do="deleteApp" data-app="${id}">Delete app</button>`}</div>
+        <h2>${app ? 'Your changes' : 'What will happen'}</h2>
         <div class="outlook ${(data.errors.length || problem) ? 'problem' : ''}" role="status">${data.errors.length ? `${plural(data.errors.length, 'problem')} to fix first` : problem || data.outlook}
           ${isJson && html`<ul class="errors">${[...linesOf(data)].map(([line, error]) => html`<li><button data-do="showLine" data-line="${line}">Line ${line + 1}</button><span>${error.path && html`<b>${error.path}</b> `}${error.errors.join(', ')}</span></li>`)}</ul>`}</div>
-        <div class="buttons"><button class="primary" data-do="saveApp" data-id="${id}" ${!canSave && html`disabled`}>${app ? 'Deploy' : 'Create app'}</button>${app && html`<button data-do="resetDraft">Reset</button>`}
-        ${app && html`<button class="quiet" data-do="deleteApp" data-app="${id}">Delete app</button>`}</div>
         ${app && (isChanged ? diffView(data.before, data.draft) : html`<p class="soft">Nothing changed yet.</p>`)}
         ${canSave && html`<details class="commands"><summary>The same from a terminal</summary>${commandLine(`platformd deploy - <<'END'\n${toText(data.draft)}\nEND`)}${commandLine(toCurl(method, path, body))}</details>`}</aside></div>`;
   },
