@@ -170,7 +170,7 @@ def create_job(pages):
 
 def read_logs(pages, downloads):
     shown = lambda: pages.run("return [...document.querySelectorAll('.lines > :not([hidden])')]"
-                                  ".map((it) => [it.firstChild.title, ...[...it.children].slice(1).map((part) => part.textContent)])")
+                              ".map((it) => [it.firstChild.title, ...[...it.children].slice(1).map((part) => part.textContent)])")
     pages.go("apps/shop/worker?tab=logs")
     pages.text("Shows 16 lines")
     lines = shown()

@@ -84,5 +84,9 @@ async fn lists_problems_of_one_group_however_many_other_apps_have_some() {
         assert_eq!((apps, &status["apps"]), (vec![Some("/shop/web")], &json!(1)), "{status}");
         assert_eq!(status["deployments"], 0);
     }
+    api.patch("/v2/apps/shop/web", json!({"instances": 2})).await.expect_status(200);
+    for id in ["/shop", "/shop/web", "/shopping"] {
+        assert_eq!(api.get(&format!("/v1/status?app={id}")).await.json()["deployments"], 1, "{id}");
+    }
     api.get("/v1/status?app=/none").await.expect_status(404);
 }

@@ -108,7 +108,10 @@ pub fn status_of_apps(
     let (mut status, _) =
         status(state, Some(id), &mut InstanceTallies::default(), facts, now, EXPLAINED_APPS_MAX);
     let is_own = |app: &str| app == id.as_str() || is_in_group(app, id.as_str());
-    let has_own = |row: &&Arc<DeploymentRow>| state.apps_at(Some(id)).any(|app| row.touches(app));
+    let has_own = |row: &&Arc<DeploymentRow>| {
+        let mut apps = row.plan.steps.iter().flat_map(|step| &step.actions).map(|action| &action.app);
+        apps.any(|app| is_own(app.as_str()) && state.apps.get(app).is_some())
+    };
     status.deployments = state.deployments.values().filter(has_own).count();
     status.problems.retain(|it| matches!(&it.subject, Some(Subject::App(app)) if is_own(app)));
     status
