@@ -63,6 +63,11 @@ fn compare(path: &str, recorded: &Value, found: Option<&Value>, differences: &mu
                 differences.push(format!("{path}: was {recorded}, is {found}, not the next such time"));
             }
         }
+        // Not stored: the leader has this measurement once it has run for a whole period.
+        (Value::Null, Some(found))
+            if path.starts_with("/v1/autoscaling ")
+                && path.ends_with(".requestsPerSecond")
+                && *found == 0 => {}
         (_, Some(found)) if recorded == found => {}
         (_, Some(found)) => differences.push(format!("{path}: was {recorded}, is {found}")),
         (_, None) => differences.push(format!("{path}: was {recorded}, is missing")),
