@@ -1,6 +1,8 @@
 //! An agent that cannot close ports gets no newly private one, and keeps the apps that it has.
 
-use platformd::domain::AgentInfo;
+use std::time::Duration;
+
+use platformd::domain::{AgentInfo, TaskState};
 use platformd::state::Command;
 use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
@@ -11,10 +13,12 @@ fn private(id: &str) -> AppBuilder {
 }
 
 fn lose_firewall(cluster: &mut TestCluster) {
-    let info =
-        Box::new(AgentInfo { firewall_problem: Some("no nft".into()), ..an_agent("a1").run(2).info() });
+    register(cluster, AgentInfo { firewall_problem: Some("no nft".into()), ..an_agent("a1").run(2).info() });
+}
+
+fn register(cluster: &mut TestCluster, info: AgentInfo) {
     cluster.record(vec![Command::RegisterAgent {
-        info,
+        info: Box::new(info),
         held_ports: Default::default(),
         identity_token: None,
     }]);
@@ -50,4 +54,35 @@ fn private_app_upgrades_and_starts_again_where_it_has_run() {
     assert_eq!(by_agent(&cluster, "/db"), [1]);
     deploy(&mut cluster, &private("/late"));
     assert_eq!(by_agent(&cluster, "/late"), [0]);
+}
+
+/// The scheduler sees the instance pending before the agent registers again, as after a reboot.
+fn fail_task(cluster: &mut TestCluster, app: &str) {
+    let instance = cluster.counted_instances(app).remove(0);
+    cluster.report_state(&instance, TaskState::Failed);
+    assert_eq!(cluster.place().placements, [], "the app backs off");
+}
+
+#[test]
+fn pending_instance_returns_to_its_agent_after_that_has_lost_its_firewall() {
+    let mut cluster = cluster(1);
+    deploy(&mut cluster, &private("/db"));
+    fail_task(&mut cluster, "/db");
+    lose_firewall(&mut cluster);
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!(by_agent(&cluster, "/db"), [1]);
+}
+
+#[test]
+fn pending_instance_needs_a_firewall_again_once_its_agent_has_one() {
+    let mut cluster = cluster(1);
+    deploy(&mut cluster, &private("/db"));
+    lose_firewall(&mut cluster);
+    deploy(&mut cluster, &private("/db").cmd("second"));
+    fail_task(&mut cluster, "/db");
+    register(&mut cluster, an_agent("a1").run(3).info());
+    register(&mut cluster, AgentInfo { firewall_problem: Some("no nft".into()), ..an_agent("a2").info() });
+    cluster.mark_unreachable("a1");
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!(by_agent(&cluster, "/db"), [0, 0]);
 }

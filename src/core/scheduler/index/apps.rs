@@ -114,6 +114,14 @@ impl Demand {
         }
     }
 
+    /// Whether an app needs a firewall depends on its tasks and their agents. If that has changed, the search starts again.
+    pub(super) fn update_capabilities(&mut self, state: &ClusterState, app_version: &AppVersion) {
+        let needed = state.needed_capabilities(&app_version.app, &app_version.spec);
+        if std::mem::replace(&mut self.requirements.capabilities, needed) != needed {
+            self.search = None;
+        }
+    }
+
     pub(super) fn counts_instances(&self) -> bool {
         self.requirements.constraints.counts_instances()
     }

@@ -87,6 +87,8 @@ struct Cycle<'a> {
     report: CycleReport,
     roles: Roles<'a>,
     gate: Gate<'a>,
+    /// If not, it does not matter which apps need one.
+    has_agent_without_firewall: bool,
 }
 
 impl Cycle<'_> {
@@ -179,6 +181,7 @@ impl PlacementIndex {
             report: CycleReport::default(),
             roles,
             gate: Gate::new(state, now),
+            has_agent_without_firewall: self.agents.classes.iter().any(|it| !it.capabilities.firewall),
         };
         self.place_returning(state, &mut cycle);
         let queue = std::mem::take(&mut self.queue);
@@ -335,6 +338,11 @@ impl PlacementIndex {
         }
         let Some(mut demand) = group.demand.take() else { unreachable!("{id} {version:?} has no demand") };
         app.update_ranking(&mut demand, now);
+        if cycle.has_agent_without_firewall
+            && let Some(stored) = cycle.state.stored_version(id, version)
+        {
+            demand.update_capabilities(cycle.state, stored);
+        }
         let size = demand.requirements.resources(&[]);
         let possible = pending.min(cycle.max - report.placements.len());
         let count = possible.min(roles.turn(&size));
