@@ -83,7 +83,7 @@ check_ports() {
     service 1 start master
     wait_for 60 "status says why a port is closed" prints "port is reserved for sshd" ann status
     wait_for 30 "the agent's own port is reserved" prints "port is reserved for the agent" ann status
-    expect_match "deploy has warned" '*TCP port 5050 stays closed on 198.51.100.1, where the master needs it*' cat "$dir/greedy.out"
+    expect_match "deploy has warned" '*TCP port 5050 stays closed on m1 (198.51.100.1), where the master needs it*' cat "$dir/greedy.out"
 
     stop_sshd
     start_sshd 10001
