@@ -11,7 +11,7 @@ binary=$(binary_under_test)
 # shellcheck source=tests/peers/full/machines.bash
 source tests/peers/full/machines.bash
 if [ "${1:-}" != inside ]; then
-    programs=(script busybox nft ufw jq ssh-keygen ssh-keyscan /usr/bin/python3)
+    programs=(busybox nft ufw jq ssh-keygen ssh-keyscan /usr/bin/python3)
     install_from_debian "has_programs ${programs[*]} && dpkg -s libwrap0" busybox-static nftables ufw jq openssh-client python3 libwrap0 || true
     [ -e /proc/net/if_inet6 ] || not_run "the kernel has no IPv6"
     # Only unpacked, since its package would start a server on this machine.
@@ -93,11 +93,8 @@ check_ports() {
     expect_match "a project gets another port" '*needs port 5050, so the service gets another one*' \
         eval "ann deploy $dir/compose.yaml --name tools --dry-run || true"
 
-    wait_for 30 "a dry run names a held port" prints "another program has TCP port 3001 on 198.51.100.2" deploy late 3001 '' --dry-run
-    echo '{"id": "late", "cmd": "true", "portDefinitions": [{"port": 3001}]}' >"$dir/late.json"
-    expect_failure "on a terminal, deploy asks first" '*another program has TCP port 3001*Continue?*' \
-        env "XDG_CONFIG_HOME=$dir/ann/.config" script -qec "platformd deploy $dir/late.json" /dev/null <<<n
-    expect_match "a script is only warned" '*another program has TCP port 3001*' deploy late 3001
+    wait_for 30 "a dry run names a held port" prints "another program has TCP port 3001 on m2 (198.51.100.2)" deploy late 3001 '' --dry-run
+    expect_match "and so does the deployment" '*another program has TCP port 3001*' deploy late 3001
     kill_listener 2 3001 TERM
     wait_for 30 "that port is tried again" get 198.51.100.2:3001
     expect_match "the port of sshd is not assigned" '*localhost:10002*' deploy assigned 0

@@ -18,7 +18,7 @@ The keys of a project:
     top       the rest of the file
     files     a script that prepares its directory; `change` is one that runs before the edit
     look      a script that runs in each container of app. It must succeed under Compose
-    flags     more flags for both tools
+    flags     more flags for both tools; `our_flags` are for platformd alone
     overlap   the services whose successors may start first here, at the edit and the restart; by default app
     differs   each other difference: `at` matches the names of facts, and `here` their values under platformd. The reason is
               a `warning` that deploy prints with a line of the file, or an entry of the `guide` under "Differences from Compose"
@@ -41,7 +41,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 STEPS = ["deploy", "edit", "crash", "restart", "again"]
-KEYS = {"services", "top", "files", "change", "look", "flags", "overlap", "differs"}
+KEYS = {"services", "top", "files", "change", "look", "flags", "our_flags", "overlap", "differs"}
 BOX = 'x-box: &box {image: box, restart: unless-stopped, environment: {T_V: "$V"}}\n'
 PROCESS = r"""id; readlink /proc/1/cwd; tr '\0' '|' </proc/1/cmdline; echo; tr '\0' '\n' </proc/1/environ | grep ^T_ | sort"""
 WEIGHT = "cat /sys/fs/cgroup/cpu/cpu.shares 2>/dev/null || cat /sys/fs/cgroup/cpu.weight"
@@ -199,7 +199,7 @@ def compare(machines, name, project, is_verbose):
     flags = project.get("flags", "")
     compose = f"docker-compose {flags}"
     theirs = Side(machines[0], name, project, deploy=f"{compose} up -d --build", restart=f"{compose} restart", end=f"{compose} down")
-    ours = Side(machines[1], name, project, deploy=f"platformd deploy . --name {name} {flags}",
+    ours = Side(machines[1], name, project, deploy=f"platformd deploy . --name {name} {flags} {project.get('our_flags', '')}",
                 restart=f"platformd restart {name}", end=f"platformd delete --yes --purge {name}")
     overlaps = [{"at": f"(edit|restart) {it} overlap", "here": "yes|no", "guide": OVERLAP} for it in project.get("overlap", ["app"])]
     sides, entries, facts = [theirs, ours], project.get("differs", []) + overlaps, []
