@@ -1,7 +1,8 @@
 //! Crosses the kinds of data with every command and route that stops, moves, multiplies, replaces or removes something.
 //! Without consent, each cell keeps the data or is refused.
 
-use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use axum::http::Method;
@@ -21,7 +22,7 @@ use crate::volume_jobs::report;
 /// has files in a `VOLUME` of its image. `s` is stateless. For the routes of pods, `o` is a pod that writes a host path.
 const KINDS: &str = "ipqhvs";
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Given {
     Running,
     /// The deployment that mounts the directory has not ended.
@@ -188,6 +189,7 @@ fn definition(kind: char, is_mounted: bool, mem: u32) -> Value {
     app
 }
 
+#[derive(Clone)]
 struct Cell {
     kind: char,
     cluster: TestCluster,
@@ -359,10 +361,13 @@ impl Cell {
 }
 
 async fn check(rows: &[Row]) {
-    let mut wrong = Vec::new();
+    let (mut wrong, mut prepared) = (Vec::new(), HashMap::new());
     for &(given, operation, refused, given_up) in rows {
         for kind in if operation.contains("/v2/pods") { "o" } else { KINDS }.chars() {
-            let mut cell = Cell::new(kind, given).await;
+            let mut cell = match prepared.entry((kind, given)) {
+                Entry::Vacant(entry) => entry.insert(Cell::new(kind, given).await).clone(),
+                Entry::Occupied(entry) => entry.get().clone(),
+            };
             let (has_succeeded, output) = cell.run(operation).await;
             let harm = cell.lasting_harm().await;
             if has_succeeded == refused.contains(kind) || harm.is_some() != given_up.contains(kind) {

@@ -23,7 +23,7 @@ const NAMES: [&str; 4] = ["db", "migrate", "seed", "web"];
 const MIGRATIONS: [&str; 2] = ["migrate", "seed"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Step {
+pub enum Step {
     /// The controllers act, and each task makes one step.
     Round,
     Deploy,
@@ -438,13 +438,19 @@ impl World {
 /// `bounds` are the numbers of commands and faults after the first release. Returns the number of states, or the first fault
 /// with the steps that lead to it.
 pub fn explore(bounds: (u8, u8)) -> Result<usize, String> {
+    explore_only(&[&COMMANDS[..], &FAULTS].concat(), bounds)
+}
+
+/// The part of [`explore`] that has no other commands and faults than `steps`.
+pub fn explore_only(steps: &[Step], bounds: (u8, u8)) -> Result<usize, String> {
     let (mut open, mut seen) = (vec![World::released(bounds)?], HashSet::new());
     while let Some(world) = open.pop() {
         let (commands, faults) = world.facts.left;
         let commands = COMMANDS.iter().filter(|_| commands > 0).map(|step| (*step, (commands - 1, faults)));
         let faults =
             FAULTS.iter().filter(|_| faults > 0).map(|step| (*step, (world.facts.left.0, faults - 1)));
-        for (step, left) in commands.chain(faults).chain([(Step::Round, world.facts.left)]) {
+        let chosen = commands.chain(faults).filter(|(step, _)| steps.contains(step));
+        for (step, left) in chosen.chain([(Step::Round, world.facts.left)]) {
             let mut next = world.clone();
             next.facts.left = left;
             if !next.take(step).map_err(|fault| format!("{fault} after {:?}", next.history))? {

@@ -66,7 +66,7 @@ proptest! {
 
     /// Agents join and change their racks. Then every plan improves the score, no app ever has fewer serving instances
     /// than before, and rebalancing terminates.
-    #[test]
+    // The next test runs it, and then checks which cases were drawn.
     fn rebalances_to_convergence_without_reducing_capacity(
         agents in proptest::collection::vec(any::<RandomBytes>(), 1..4),
         apps in proptest::collection::vec(any::<RandomBytes>(), 1..6),

@@ -49,7 +49,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     /// For clusters without pending instances.
-    #[test]
+    // The next test runs it, and then checks which cases were drawn.
     fn report_matches_full_simulation(
         agents in proptest::collection::vec(any::<RandomBytes>(), 1..6),
         apps in proptest::collection::vec(any::<RandomBytes>(), 1..6),

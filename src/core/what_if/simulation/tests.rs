@@ -74,7 +74,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     /// Changes of apps, lost agents and new agents.
-    #[test]
+    // The next test runs it, and then checks which cases were drawn.
     fn simulation_matches_actual_outcome(
         agents in proptest::collection::vec(any::<RandomBytes>(), 1..6),
         apps in proptest::collection::vec(any::<RandomBytes>(), 0..5),
