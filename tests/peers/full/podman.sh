@@ -17,10 +17,11 @@ if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
         install=(apt-get install -y -q --no-install-recommends catatonit iptables)
         "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
     fi
-    command -v podman >/dev/null || install_from_conda_forge podman=5.8.2 || true
+    # images.sh installs a Podman that only builds, without the program for networks.
+    { has_programs podman && compgen -G '/usr/lib*/podman/netavark' >/dev/null; } || install_from_conda_forge podman=5.8.2 || true
     for program in podman catatonit iptables ip docker; do
         if ! command -v "$program" >/dev/null; then
-            not_run "$program is not installed (Debian: apt-get install podman catatonit iptables iproute2 docker.io)"
+            not_run "$program is not installed (Debian: apt-get install podman netavark catatonit iptables iproute2 docker.io)"
         fi
     done
     [ -n "${PODMAN_TESTS:-}" ] ||

@@ -95,7 +95,8 @@ class Engine(socketserver.BaseRequestHandler):
             if line.endswith("/info HTTP/1.1"):
                 response = http.client.HTTPResponse(engine)
                 response.begin()
-                body = json.dumps({**json.load(response), "DockerRootDir": str(DIR / "disk")}).encode()
+                # Through containerd's socket, the agent would find the disk that really has the images.
+                body = json.dumps({**json.load(response), "DockerRootDir": str(DIR / "disk"), "Containerd": None}).encode()
                 self.request.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
                 return
             threading.Thread(target=copy, args=(self.request, engine), daemon=True).start()
