@@ -97,7 +97,7 @@ check_data_outside_volumes() {
         quietly platformd update "$app" --env COLOR=green
         has_rows "$app has its rows after an update" "$app"
         quietly platformd agents drain "$host"
-        expect_match "a drain leaves $app in place" "*it stays on *$host*" platformd explain "$app"
+        expect_match "a drain leaves $app in place" "*it stays on ?(m? \\()$host*" platformd explain "$app"
         has_rows "$app has its rows during the drain" "$app"
         quietly platformd agents activate "$host"
     done
