@@ -153,6 +153,10 @@ stop_cluster() {
 
 if [ "$(systemctl --version | awk '{print $2; exit}')" -ge 254 ]; then
     stop_cluster
+    # Without a secret, a master admits only agents of its own user.
+    (umask 077 && platformd secret create >master.secret && platformd secret agent --cluster-secret-file master.secret >agent.secret)
+    chown nobody agent.secret
+    sed -Ei 's,^\[(master|agent)\]$,&\ncluster-secret-file = "/test/\1.secret",' /etc/platformd.toml
     configure_unit User=nobody DelegateSubgroup=agent
     check "an agent that is not root starts with DelegateSubgroup" start_cluster
     check "it runs an app" deploy_web first
@@ -160,6 +164,7 @@ if [ "$(systemctl --version | awk '{print $2; exit}')" -ge 254 ]; then
     check "it returns after systemctl restart" restart_agent
     check "tasks and limits are unchanged" is_unchanged
     check "a deleted app leaves no cgroup" delete_web
+    sed -i /^cluster-secret-file/d /etc/platformd.toml
     configure_unit
 fi
 
