@@ -102,7 +102,7 @@ has_copy() { [ "$(curl -fsS "http://${http[$1]}/v1/kv/$2?stale&raw")" = "$3" ]; 
 kill_master() { kill -KILL "${masters[$1]}" && wait "${masters[$1]}" 2>/dev/null || true; }
 
 arm() {
-    local http=() cluster=() masters=() n
+    local http=() cluster=() masters=() n opened
     package aarch64-unknown-linux-gnu
     emulate
     (umask 077 && "$dir/arm" secret create >"$dir/cluster.secret")
@@ -124,9 +124,11 @@ arm() {
     for n in 0 1; do kill_master "$n"; done
 
     PLATFORMD_TEST_BINARY=$dir/arm cargo test --locked -q --workspace --features testkit --test it -- \
-        opens_data_and_keeps_api >"$dir/golden.out" 2>&1 || fail "$(cat "$dir/golden.out")"
+        ::opens_data >"$dir/golden.out" 2>&1 || fail "$(cat "$dir/golden.out")"
+    # cargo also succeeds if no test has that name.
+    opened=$(grep -oP 'ok\. \K[1-9][0-9]*(?= passed)' "$dir/golden.out") || fail "no test ran: $(cat "$dir/golden.out")"
     "$dir/arm" backup verify tests/it/golden/log/level-2.backup >/dev/null
-    echo "ok: it opens the data of $(grep -oP 'ok\. \K[1-9][0-9]*(?= passed)' "$dir/golden.out") releases, and the golden backup"
+    echo "ok: it opens $opened data directories of earlier releases, and the golden backup"
 }
 
 old_system() {
