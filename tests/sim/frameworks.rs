@@ -172,6 +172,8 @@ struct Tasks {
     /// They did not run, and are launched again with the same id.
     dropped: BTreeSet<String>,
     open: BTreeSet<String>,
+    /// Their reconciliation has no answer yet. After another launch with that id, the answer would seem to be about that.
+    asked: BTreeSet<String>,
     /// Their end is known, but its acknowledgement may have been lost.
     finished: BTreeSet<String>,
 }
@@ -213,6 +215,7 @@ impl Framework {
         response.headers().get("mesos-stream-id")?.to_str().ok()?.clone_into(&mut self.stream);
         let open: Vec<Value> = self.tasks.open.iter().map(|id| json!({"task_id": {"value": id}})).collect();
         self.post(host, "RECONCILE", json!({"tasks": open}), 202).await?;
+        self.tasks.asked.clone_from(&self.tasks.open);
         let (mut body, mut unread) = (response.into_body(), Vec::new());
         loop {
             let is_done = self.is_healed.load(Ordering::Relaxed) && self.tasks.open.is_empty();
@@ -244,7 +247,9 @@ impl Framework {
             .is_some_and(|cpus| cpus >= self.cpus.into());
         let task = (fits && !is_healed).then(|| {
             self.tasks.count += 1;
-            let id = self.tasks.dropped.pop_first().unwrap_or_else(|| self.tasks.count.to_string());
+            let again = self.tasks.dropped.difference(&self.tasks.asked).next().cloned();
+            let id = again.unwrap_or_else(|| self.tasks.count.to_string());
+            self.tasks.dropped.remove(&id);
             self.tasks.open.insert(id.clone());
             let resources = [json!({"name": "cpus", "type": "SCALAR", "scalar": {"value": self.cpus}})];
             let (command, agent) = (json!({"value": "sleep 2; exit 0"}), &offer["agent_id"]);
@@ -266,6 +271,9 @@ impl Framework {
 
     async fn on_update(&mut self, host: &str, status: &Value) -> Option<()> {
         let (id, is_recorded) = (status["task_id"]["value"].as_str()?.to_owned(), status["uuid"].is_string());
+        if status["reason"] == "REASON_RECONCILIATION" {
+            self.tasks.asked.remove(&id);
+        }
         match status["state"].as_str()? {
             "TASK_STAGING" | "TASK_STARTING" | "TASK_RUNNING" | "TASK_UNREACHABLE" => {}
             "TASK_FINISHED" => {
