@@ -6,11 +6,14 @@ import http.client
 import json
 import os
 import pathlib
+import selectors
 import shlex
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
+import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -23,6 +26,8 @@ PLATFORMD, INGRESS, IMAGE = sys.argv[1:4]
 PROGRAM = shlex.join([sys.executable, str(pathlib.Path(__file__).with_name("release_app.py").resolve())])
 FAULTS = ["500", "hang", "crash", "close", "cut", "grpc-status", "grpc-trailers", "grpc-hang"]
 DEADLINE_SECONDS = 120
+# The proxy counts a request as abandoned if its client leaves after a second or more.
+PATIENCE_SECONDS = 2
 FAILED = "failed: "
 Json = dict[str, Any]
 
@@ -50,15 +55,32 @@ def an_app(name: str, cmd: str, mode: str = "http") -> Json:
         "resourceLimits": {"cpus": "unlimited"},
         "env": {"PYTHONPATH": os.environ["PYTHONPATH"]},
         "labels": {"PLATFORMD_0_MODE": mode, "PLATFORMD_0_HOST": f"{name}.test"},
-        "healthChecks": [{**check, "intervalSeconds": 2, "timeoutSeconds": 1, "maxConsecutiveFailures": 0}],
+        "healthChecks": [{**check, "intervalSeconds": 2, "timeoutSeconds": DEADLINE_SECONDS, "maxConsecutiveFailures": 0}],
     }
 
 
-def request(host: str, seconds: float) -> str:
+def gives_up(has_answer_within: Callable[[float], bool], mark: str) -> bool:
+    """Only on a request that hangs, for which the app creates the file `mark`.
+
+    After a timeout alone, a good version on a busy machine would seem to hang as often as the bad one.
+    """
+    for _ in range(DEADLINE_SECONDS // PATIENCE_SECONDS):
+        if has_answer_within(PATIENCE_SECONDS):
+            return False
+        if os.path.isfile(mark):
+            break
+    return True
+
+
+def request(host: str, path: str = "/") -> str:
     """The body of the response, or the cause of a failure after `FAILED`."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(INGRESS), timeout=seconds)) as connection:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(INGRESS), timeout=DEADLINE_SECONDS)) as connection:
         try:
-            connection.request("GET", "/", headers={"Host": host})
+            connection.request("GET", path, headers={"Host": host})
+            with selectors.DefaultSelector() as selector:
+                selector.register(connection.sock, selectors.EVENT_READ)
+                if gives_up(lambda seconds: bool(selector.select(seconds)), path):
+                    return f"{FAILED}no response"
             response = connection.getresponse()
             body = response.read().decode().strip()
             return body if response.status == 200 else f"{FAILED}{response.status} {body}"
@@ -66,9 +88,9 @@ def request(host: str, seconds: float) -> str:
             return f"{FAILED}{error!r}"
 
 
-def get(host: str, seconds: float) -> str | None:
+def get(host: str, path: str = "/") -> str | None:
     """`None` if the request fails."""
-    answer = request(host, seconds)
+    answer = request(host, path)
     return None if answer.startswith(FAILED) else answer
 
 
@@ -78,11 +100,13 @@ def channel_to(host: str) -> grpc.Channel:
     return grpc.insecure_channel(f"127.0.0.1:{INGRESS}", options)
 
 
-def call(channel: grpc.Channel, seconds: float) -> str | None:
-    try:
-        return str(channel.unary_unary("/Shop/Say")(b"ok", timeout=seconds).decode())
-    except grpc.RpcError:
-        return None
+def call(channel: grpc.Channel, text: str = "ok") -> str | None:
+    """`None` if the call fails."""
+    reply, has_ended = channel.unary_unary("/Shop/Say").future(text.encode()), Event()
+    reply.add_done_callback(lambda _: has_ended.set())
+    if gives_up(has_ended.wait, text):
+        reply.cancel()
+    return str(reply.result().decode()) if reply.code() == grpc.StatusCode.OK else None
 
 
 def wait_for_answer(ask: Callable[[], str | None]) -> None:
@@ -114,16 +138,24 @@ def load(ask: Callable[[], str | None], clients: int = 64) -> Iterator[list[Futu
 
 def check_version(fault: str) -> None:
     mode, name = "grpc" if fault.startswith("grpc") else "http", f"fault-{fault}"
-    # The canary ends after 30 s, so a later verdict would let the version pass.
-    strategy = {"upgradeStrategy": {"canary": {"share": 10, "seconds": 30}}}
-    # Without a check that can time out: an upgrade skips its canary while no old instance is healthy.
-    deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 none", mode) | strategy | {"healthChecks": []})
-    with channel_to(f"{name}.test") as channel, load(lambda: call(channel, 2) if mode == "grpc" else get(f"{name}.test", 2)):
-        started_at = time.monotonic()
-        output = deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 {fault}", mode) | strategy, code=6)
-        seconds = time.monotonic() - started_at
-    assert f"/release/{name} was rolled back" in output, output
-    print(f"ok: {fault}, {seconds:.0f} s after the command: {output.partition('rolled back, because ')[2].strip()}")
+    # The canary ends after 30 s, so a later verdict would let the version pass. A busy machine needs longer for its requests.
+    strategy = {"upgradeStrategy": {"canary": {"share": 10, "seconds": 30, "minRequests": 20}}}
+    deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 none", mode) | strategy)
+    with tempfile.TemporaryDirectory() as marks, channel_to(f"{name}.test") as channel:
+
+        def ask() -> str | None:
+            mark = f"{marks}/{uuid.uuid4()}"
+            return call(channel, mark) if mode == "grpc" else get(f"{name}.test", mark)
+
+        with load(ask):
+            started_at = time.monotonic()
+            output = deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 {fault}", mode) | strategy, code=6)
+            seconds = time.monotonic() - started_at
+    reason = output.partition(f"/release/{name} was rolled back, because ")[2].strip()
+    # A crash may show in the instance before it shows in the requests.
+    assert reason.startswith("the new version failed") or (fault == "crash" and reason), output
+    assert ("gave up waiting" in reason) == fault.endswith("hang"), output
+    print(f"ok: {fault}, {seconds:.0f} s after the command: {reason}")
 
 
 def check_versions() -> None:
@@ -141,8 +173,8 @@ def check_nginx() -> None:
     app["healthChecks"].append({**app["healthChecks"][0], "portIndex": 1})
     deploy(app)
     with channel_to("nginx.test") as channel, ThreadPoolExecutor(16) as pool:
-        wait_for_answer(lambda: call(channel, DEADLINE_SECONDS))
-        answers = list(pool.map(lambda _: call(channel, DEADLINE_SECONDS), range(2_000)))
+        wait_for_answer(lambda: call(channel))
+        answers = list(pool.map(lambda _: call(channel), range(2_000)))
     assert set(answers) == {"ok"}, f"{answers.count(None)} of {len(answers)} calls were lost"
     print(f"ok: none of {len(answers)} calls through nginx with keepalive_requests 50 was lost")
 
@@ -152,7 +184,7 @@ def check_django() -> None:
     app["healthChecks"][0]["path"] = "/"
     app |= {"portDefinitions": [{"port": 0, "name": "http"}], "readinessChecks": [{"path": "/", "portName": "http"}]}
     deploy(app)
-    wait_for_answer(lambda: get("django.test", DEADLINE_SECONDS))
+    wait_for_answer(lambda: get("django.test"))
     print("ok: Django with ALLOWED_HOSTS is ready")
 
     app["cmd"], app["readinessChecks"] = f"exec {PROGRAM} django $PORT0 internal", []
@@ -187,9 +219,9 @@ def is_deploying() -> bool:
 
 def check_group() -> None:
     deploy(a_shop("1", "1"))
-    wait_for_answer(lambda: get("shop-web.test", DEADLINE_SECONDS))
+    wait_for_answer(lambda: get("shop-web.test"))
     # BusyBox queues only 9 connections. With more, a server that falls behind would lose requests without any release.
-    with load(lambda: request("shop-web.test", DEADLINE_SECONDS), clients=4) as answers:
+    with load(lambda: request("shop-web.test"), clients=4) as answers:
         output = deploy(a_shop("2", "bad"), code=6)
         wait_for_answer(lambda: None if is_deploying() else "the rollback has ended")
     message = output.partition("error: ")[2].strip()
@@ -197,7 +229,7 @@ def check_group() -> None:
     assert "/release/shop/db keeps its new version" in message, output
     counts = Counter(answer.result() for answer in answers)
     assert set(counts) == {"1"}, counts
-    assert get("shop-worker.test", DEADLINE_SECONDS) == "1"
+    assert get("shop-worker.test") == "1"
     print(f"ok: none of {len(answers)} requests failed: {message}")
 
 

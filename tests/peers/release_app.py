@@ -1,7 +1,11 @@
-"""The apps of release.py. Arguments: `http PORT FAULT`, `grpc PORT FAULT` or `django PORT HOST`."""
+"""The apps of release.py. Arguments: `http PORT FAULT`, `grpc PORT FAULT` or `django PORT HOST`.
+
+A request that hangs says so by creating the file that its path or message names.
+"""
 
 import http.server
 import os
+import pathlib
 import sys
 import threading
 import time
@@ -18,6 +22,7 @@ def serve_http(port: int, fault: str) -> None:
             if behaviour == "crash":
                 os._exit(1)
             if behaviour == "hang":
+                pathlib.Path(self.path).touch()
                 self.rfile.read()
             if behaviour in ("hang", "close"):
                 return
@@ -26,6 +31,8 @@ def serve_http(port: int, fault: str) -> None:
             self.end_headers()
             self.wfile.write(b"ok")
 
+    # With the default of 5 waiting connections, a good version that falls behind would lose requests.
+    http.server.ThreadingHTTPServer.request_queue_size = 1024
     http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
 
 
@@ -36,7 +43,9 @@ def serve_grpc(port: int, fault: str) -> None:
         if fault == "grpc-trailers":
             context.send_initial_metadata([])
         if fault == "grpc-hang":
-            time.sleep(3)
+            pathlib.Path(request.decode()).touch()
+            while context.is_active():
+                time.sleep(0.5)
         elif fault != "none":
             context.abort(grpc.StatusCode.INTERNAL, "broken")
         return request
